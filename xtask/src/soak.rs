@@ -35,6 +35,7 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
     // Each run picks a random seed.
     "takeover --rounds 50",
     "takeover --rounds 50",
+    "sim --scenario progress --seeds 2000",
 ];
 
 /// The runs that the runner executes itself.

@@ -25,6 +25,8 @@ mod repair;
 pub mod report;
 pub mod run;
 pub mod scenario;
+#[doc(hidden)]
+pub mod tail;
 pub mod trace;
 pub mod workload;
 pub mod world;

@@ -6,9 +6,10 @@
     reason = "a command-line tool prints its output"
 )]
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::OnceLock;
+use std::{fmt, fs};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -19,6 +20,9 @@ use hstore_sim::plan::Plan;
 use hstore_sim::report::Verdict;
 use hstore_sim::run::run_plan_with_coverage;
 use hstore_sim::scenario;
+use tokio::time::Instant;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
 
 /// Simulate whole clusters deterministically on a virtual clock.
 #[derive(Parser)]
@@ -100,7 +104,7 @@ fn run(options: &RunOptions) -> Result<ExitCode> {
         tracing_subscriber::fmt()
             .with_writer(std::io::stderr)
             .with_max_level(tracing_subscriber::filter::LevelFilter::INFO)
-            .without_time()
+            .with_timer(SimulatedTime::default())
             .init();
     }
     #[cfg(feature = "planted")]
@@ -124,6 +128,17 @@ fn run(options: &RunOptions) -> Result<ExitCode> {
         Verdict::Ok | Verdict::Invalid => ExitCode::SUCCESS,
         Verdict::Violation => ExitCode::FAILURE,
     })
+}
+
+/// Stamps log lines with the simulated time since the first one.
+#[derive(Default)]
+struct SimulatedTime(OnceLock<Instant>);
+
+impl FormatTime for SimulatedTime {
+    fn format_time(&self, line: &mut Writer<'_>) -> fmt::Result {
+        let elapsed = self.0.get_or_init(Instant::now).elapsed();
+        write!(line, "{:8.3}", elapsed.as_secs_f64())
+    }
 }
 
 fn list() {

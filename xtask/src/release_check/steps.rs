@@ -11,7 +11,7 @@ use crate::releases::{RELEASES, Release};
 use crate::soak::{self, Size};
 
 /// The default size of the soak's runs, by their full size. The others have only one size.
-const SHORT_RUNS: [(&str, &str); 12] = [
+const SHORT_RUNS: [(&str, &str); 13] = [
     // CI runs the first 150 seeds.
     ("sim --seeds 1000", "sim --from 151 --seeds 250"),
     (
@@ -30,6 +30,10 @@ const SHORT_RUNS: [(&str, &str); 12] = [
     (
         "sim --scenario losses --seeds 1000",
         "sim --scenario losses --seeds 200 --no-regressions",
+    ),
+    (
+        "sim --scenario progress --seeds 2000",
+        "sim --scenario progress --seeds 150 --no-regressions",
     ),
     (
         "chaos --rounds kill=500,power=300",

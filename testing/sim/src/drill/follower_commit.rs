@@ -35,9 +35,11 @@ enum Incident {
     LateAcknowledgment,
     /// The leader replicates the entries of its previous term, and fails before its new one.
     EarlierTerm,
+    /// The leader does not hear from the follower, and its entries do not reach the third voter.
+    StalledLeader,
 }
 
-const INCIDENTS: [Incident; 6] = [
+const INCIDENTS: [Incident; 7] = [
     Incident::EarlierTerm,
     Incident::Unsynced(LEADER),
     Incident::Unsynced(FOLLOWER),
@@ -50,6 +52,7 @@ const INCIDENTS: [Incident; 6] = [
         is_learner: true,
     },
     Incident::LateAcknowledgment,
+    Incident::StalledLeader,
 ];
 
 pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
@@ -91,6 +94,8 @@ pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
 
     let visible = if incident == Incident::EarlierTerm {
         replace_earlier_term(world, &nodes).await?
+    } else if incident == Incident::StalledLeader {
+        read_at_stalled_leader(world, &nodes).await?
     } else {
         let writes = (0..4).map(|number| write_and_read(world, &nodes[FOLLOWER], number));
         let (acknowledged, served) =
@@ -153,6 +158,31 @@ async fn inject(drill: &mut Drill<'_>, incident: Incident) -> Checked<BTreeSet<B
     }
     world.net.heal();
     Ok(served.unwrap_or_default())
+}
+
+/// Returns the keys that the follower served.
+async fn read_at_stalled_leader(world: &World, nodes: &[Node]) -> Checked<BTreeSet<Bytes>> {
+    let [leader, follower, third] = [LEADER, FOLLOWER, THIRD].map(|it| world.address(it));
+    world.net.drop_large_frames(&leader, &third);
+    world.net.add_rule(Rule::Clog {
+        from: follower,
+        to: leader,
+    });
+    put(
+        &nodes[LEADER],
+        "large".into(),
+        2_000,
+        Instant::now() + 12 * POLL,
+    )
+    .await;
+    let served = keys(&nodes[FOLLOWER], Consistency::Serializable)
+        .await
+        .unwrap_or_default();
+    let read = keys(&nodes[LEADER], Consistency::Linearizable).await;
+    ensure(read.is_none_or(|keys| keys.is_superset(&served)), || {
+        "acknowledged_data: a read misses an entry that the follower has served".to_owned()
+    })?;
+    Ok(served)
 }
 
 /// Figure 3.7 of Ongaro's thesis. Returns the keys that the follower served.

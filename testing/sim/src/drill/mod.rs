@@ -7,6 +7,8 @@
 mod follower_commit;
 mod links;
 mod losses;
+mod open_loop;
+mod progress;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +30,7 @@ use crate::world::{World, soon};
 pub(crate) const FOLLOWER_COMMIT: &str = "follower-commit";
 pub(crate) const LINKS: &str = "links";
 pub(crate) const LOSSES: &str = "losses";
+pub(crate) const PROGRESS: &str = "progress";
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -46,6 +49,7 @@ pub(crate) async fn run(world: &World, plan: &Plan, seed: u64) -> Option<Vec<Str
         FOLLOWER_COMMIT => Box::pin(follower_commit::run(&mut drill, seed)).await,
         LINKS => Box::pin(links::run(&mut drill)).await,
         LOSSES => Box::pin(losses::run(&mut drill)).await,
+        PROGRESS => Box::pin(progress::run(&mut drill)).await,
         _ => return None,
     };
     Some(result.err().into_iter().chain(world.panics()).collect())

@@ -8,6 +8,7 @@
 //! 2. A host without power neither sends nor receives, but frames it already sent are delivered.
 //! 3. The effects of every rule are counted.
 
+mod degraded;
 mod link;
 mod relay;
 mod rng;
@@ -24,6 +25,7 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::degraded::Degradation;
 use self::link::Link;
 #[doc(hidden)]
 pub use self::link::LinkSpec;
@@ -66,6 +68,7 @@ struct State {
     /// The time that opening a connection takes on top of one frame's delay.
     handshake: Duration,
     link: Option<Link>,
+    degradation: Degradation,
     /// The added latency from one address to another.
     latencies: BTreeMap<String, BTreeMap<String, Duration>>,
 }
@@ -244,6 +247,7 @@ impl Net {
         state.rules.clear();
         state.blocked.clear();
         state.link = None;
+        state.degradation = Degradation::default();
         state.latencies.clear();
         state.handshake = Duration::ZERO;
         drop(state);
@@ -310,6 +314,9 @@ impl Net {
         if let Some(latency) = state.latencies.get(from).and_then(|it| it.get(to)) {
             delay += *latency;
         }
+        if let Some(tail) = state.degradation.tail {
+            delay += tail.sample(rng);
+        }
         for (id, rule) in &state.rules {
             match rule {
                 Rule::Delay { min, max } => {
@@ -373,7 +380,11 @@ impl Net {
         self.wait_while_stalled(&from, &to.address).await;
         let pair = (from.clone(), to.address.clone());
         let silent = self.is_offline(&to.address) || self.state().blocked.contains(&pair);
-        if silent || self.is_cut(&from, &to.address) || self.is_cut(&to.address, &from) {
+        if silent
+            || self.drops_handshake(&from, &to.address)
+            || self.is_cut(&from, &to.address)
+            || self.is_cut(&to.address, &from)
+        {
             // The attempt times out.
             sleep(CUT_TIMEOUT).await;
             let reason = "connection timed out".to_owned();

@@ -119,7 +119,7 @@ async fn deliver(
         };
         sleep_until(due).await;
         net.wait_while_stalled(from, to).await;
-        if !wait_while_cut(&direction).await {
+        if !wait_while_cut(&direction).await || !wait_while_too_large(&direction, &frame).await {
             break;
         }
         let lost = net.is_offline(to) || net.is_reset(from, to) || net.breaks(from, to);
@@ -150,6 +150,18 @@ async fn wait_while_cut(direction: &Direction) -> bool {
         match timeout_at(deadline, changes.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return false,
+        }
+    }
+    true
+}
+
+/// Waits until the link carries a frame of this size. Returns `false` if the connection fails first.
+async fn wait_while_too_large(direction: &Direction, frame: &Bytes) -> bool {
+    let Direction { net, from, to, .. } = direction;
+    let (mut changes, deadline) = (net.changed.subscribe(), Instant::now() + KEEP_ALIVE);
+    while net.drops_frame(from, to, frame.len()) {
+        if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
+            return false;
         }
     }
     true

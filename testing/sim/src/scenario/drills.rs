@@ -1,10 +1,10 @@
 //! The plans of [`crate::drill`], which chooses its own faults and workload.
 
 use super::{Scenario, swarm};
-use crate::drill::{FOLLOWER_COMMIT, LINKS, LOSSES};
+use crate::drill::{FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS};
 use crate::plan::Plan;
 
-pub(super) fn all() -> [Scenario; 3] {
+pub(super) fn all() -> [Scenario; 4] {
     [
         Scenario {
             name: FOLLOWER_COMMIT,
@@ -23,6 +23,14 @@ pub(super) fn all() -> [Scenario; 3] {
             name: LOSSES,
             about: "disks lose sectors and tails or are rolled back, also those of a majority",
             plan: |seed| plan(LOSSES, seed),
+        },
+        Scenario {
+            name: PROGRESS,
+            about: "clients keep their rates while disks, links or memory are half broken",
+            plan: |seed| Plan {
+                nodes: if seed.is_multiple_of(5) { 5 } else { 3 },
+                ..plan(PROGRESS, seed)
+            },
         },
     ]
 }

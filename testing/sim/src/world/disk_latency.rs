@@ -8,7 +8,6 @@
 //! 4. Each executor name has its own RNG, so that a job does not change the latency of the others.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::panics;
+use crate::tail::Tail;
 
 /// The maximum latency of a job on a healthy disk.
 pub const JOB_MAX: Duration = Duration::from_micros(900);
@@ -31,6 +31,7 @@ const JOBS_MAX: usize = 4096;
 struct Conditions {
     job_min: Duration,
     job_max: Duration,
+    tail: Option<Tail>,
     /// The number of active stalls.
     stalls: u32,
     stalled_executor: Option<&'static str>,
@@ -39,6 +40,7 @@ struct Conditions {
 const HEALTHY: Conditions = Conditions {
     job_min: Duration::ZERO,
     job_max: JOB_MAX,
+    tail: None,
     stalls: 0,
     stalled_executor: None,
 };
@@ -69,6 +71,13 @@ impl DiskLatency {
             current.job_min = job_min;
             current.job_max = job_max;
         });
+    }
+
+    /// Adds a random delay to subsequent jobs, until the process exits.
+    #[doc(hidden)]
+    pub fn add_tail(&self, tail: Tail) {
+        self.conditions
+            .send_modify(|current| current.tail = Some(tail));
     }
 
     /// Restores the healthy latency range.
@@ -107,12 +116,16 @@ impl DiskLatency {
         })
     }
 
-    fn random_latency(&self, executor: &'static str, range: Range<Duration>) -> Duration {
+    fn random_latency(
+        &self,
+        executor: &'static str,
+        sample: impl FnOnce(&mut StdRng) -> Duration,
+    ) -> Duration {
         let mut rngs = self.rngs.lock().unwrap_or_else(PoisonError::into_inner);
         let rng = rngs.entry(executor).or_insert_with(|| {
             StdRng::seed_from_u64(self.seed ^ u64::from(crc32c::crc32c(executor.as_bytes())))
         });
-        rng.random_range(range)
+        sample(rng)
     }
 
     fn run_job(&self, job: Job) {
@@ -122,11 +135,16 @@ impl DiskLatency {
     /// Waits for one job's latency and for any stall to end.
     async fn delay(&self, executor: &'static str) {
         let current = *self.conditions.borrow();
-        let pause = if current.job_max > current.job_min {
-            self.random_latency(executor, current.job_min..current.job_max)
+        let mut pause = if current.job_max > current.job_min {
+            self.random_latency(executor, |rng| {
+                rng.random_range(current.job_min..current.job_max)
+            })
         } else {
             current.job_min
         };
+        if let Some(tail) = current.tail {
+            pause += self.random_latency(executor, |rng| tail.sample(rng));
+        }
         sleep(pause).await;
         let mut changes = self.conditions.subscribe();
         // Cannot fail: `self` owns the sender.

@@ -27,6 +27,8 @@ pub(super) struct Host {
     pub(super) node: Option<Node>,
     pub(super) id: NodeId,
     pub(super) is_replica: bool,
+    /// Set if the host has less memory than the others.
+    pub(super) index_bytes_max: Option<usize>,
     pub(super) incarnation: Incarnation,
     pub(super) latency: DiskLatency,
     pub(super) clock: SimClock,
@@ -49,6 +51,7 @@ impl Host {
             engines: Arc::new(MemorySource::new()),
             node: None,
             is_replica: false,
+            index_bytes_max: None,
             id: NodeId(0),
             incarnation,
             latency: DiskLatency::new(seed),

@@ -162,6 +162,12 @@ impl World {
         self.state().hosts[index].is_replica = true;
     }
 
+    /// From its next start, gives the host a quarter of the memory, and this budget for its index.
+    #[doc(hidden)]
+    pub fn shrink_memory(&self, index: usize, index_bytes_max: usize) {
+        self.state().hosts[index].index_bytes_max = Some(index_bytes_max);
+    }
+
     /// Returns the number of hosts.
     pub fn host_count(&self) -> usize {
         self.state().hosts.len()
@@ -273,6 +279,9 @@ impl World {
             startup.has_adaptive_failover |= state.has_adaptive_failover;
             startup.replace_voter_after = state.replace_voter_after;
             startup.options.is_replica = host.is_replica;
+            if let Some(bytes) = host.index_bytes_max {
+                startup = startup.with_less_memory(bytes);
+            }
             state.election_timeout = startup.options.election_min;
             let env = Env {
                 transport: self.net.transport(&host.address, generation),

@@ -51,6 +51,16 @@ impl Startup {
         }
     }
 
+    /// Reports a quarter of the usual memory, and sets the budget of the index.
+    pub(super) fn with_less_memory(mut self, index_bytes_max: usize) -> Startup {
+        let scaled = NodeConfig::clone(&self.options);
+        self.options = self.options.with_memory(Some(MEMORY_BYTES / 4));
+        // The other budgets keep the sizes that the hook has chosen.
+        *self.options = scaled;
+        self.options.index_bytes_max = index_bytes_max;
+        self
+    }
+
     /// Starts the node. The caller must restart it after a halt.
     pub async fn start(self, env: Env) -> Result<Node, StartError> {
         let mut repair = RepairConfig::default();

@@ -12,6 +12,7 @@ mod departures;
 mod descriptors;
 mod determinism;
 mod follower_commit_model;
+mod half_broken;
 mod hidden_failures;
 mod in_flight;
 mod leases;

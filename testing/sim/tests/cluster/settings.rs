@@ -164,6 +164,15 @@ fn demotion_of_last_or_required_voter_is_rejected() {
         assert_eq!(nodes[leader].settings().version(), SettingsVersion(0));
         world.start(down).await;
         world.settle().await;
+        // Heartbeats have their own connection, which may reopen later than that of the entries.
+        let is_linked = || {
+            nodes[leader]
+                .health_stats()
+                .linked_peers
+                .contains(&world.id(down))
+        };
+        wait_for("the member responds", is_linked).await;
+        sleep(Duration::from_millis(200)).await;
         // Demote two leaders in turn. The last voter cannot be demoted.
         for _ in 0..2 {
             let leader = world.wait_leader().await;

@@ -1,0 +1,265 @@
+//! Members that stay in contact, but lack a working link, memory or part of their log. The scenario
+//! `progress` checks the rates of clients under such conditions.
+
+use hstore_core::auth::{Access, AuthCommand};
+use hstore_core::command::{Compact, Delete};
+use hstore_sim::net::LinkSpec;
+use hstore_storage::disk::{Disk, OpenMode, read_file};
+use hstore_workload::auth;
+
+use crate::support::*;
+
+fn seconds(count: u64) -> Instant {
+    Instant::now() + Duration::from_secs(count)
+}
+
+fn term(node: &Node) -> u64 {
+    node.status().standing.term.0
+}
+
+/// Returns a cluster in which followers commit.
+async fn distant_cluster(world: &World) -> Vec<Node> {
+    let nodes = world.cluster(3).await;
+    world.net.add_round_trip(Duration::from_millis(20));
+    sleep(Duration::from_secs(3)).await;
+    for _ in 0..3 {
+        write(&nodes[1], "k", "v").await.unwrap();
+    }
+    nodes
+}
+
+#[test]
+fn leader_that_nobody_can_replace_stays_and_serves_reads() {
+    run(1, async |world| {
+        let nodes = distant_cluster(&world).await;
+        let before = term(&nodes[0]);
+        world.kill(2).await;
+        world
+            .net
+            .drop_large_frames(&world.address(0), &world.address(1));
+        assert!(
+            write_by(
+                &nodes[1],
+                "k",
+                &"v".repeat(2_000),
+                Instant::now() + Duration::from_millis(200)
+            )
+            .await
+            .is_err()
+        );
+        // The first read has an index that includes the stalled entry.
+        for node in &nodes[..2] {
+            let (_revision, records) =
+                read(node, Consistency::Linearizable, Duration::from_secs(3))
+                    .await
+                    .unwrap();
+            assert_eq!(records[0].value, "v");
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(term(&nodes[0]), before);
+        assert_eq!(nodes[0].blocking_voters(), ["n1", "n2"]);
+        world.net.heal();
+        write(&nodes[1], "k", "later").await.unwrap();
+        wait_for("the report ends", || nodes[0].blocking_voters().is_empty()).await;
+    });
+}
+
+#[test]
+fn leader_stays_if_the_disks_of_a_majority_are_slow() {
+    run(2, async |world| {
+        let nodes = world.cluster(5).await;
+        sleep(Duration::from_secs(3)).await;
+        let before = term(&nodes[0]);
+        let latency = Duration::from_millis(3_600);
+        (2..5).for_each(|host| world.disk_latency(host).slow(latency, latency));
+        for _ in 0..3 {
+            write(&nodes[0], "k", "v").await.unwrap();
+        }
+        assert_eq!(term(&nodes[1]), before);
+    });
+}
+
+#[test]
+fn idle_cluster_names_a_link_that_loses_large_packets_and_avoids_it() {
+    run(3, async |world| {
+        let nodes = world.cluster(3).await;
+        for to in [0, 2] {
+            world
+                .net
+                .drop_large_frames(&world.address(1), &world.address(to));
+        }
+        wait_for("the links are reported", || {
+            nodes[1].faulty_links().len() == 2
+        })
+        .await;
+        let expected = ("n0".to_owned(), "large packets are lost".to_owned());
+        assert_eq!(nodes[1].faulty_links()[0], expected);
+        assert_eq!(nodes[0].faulty_links(), []);
+        let refused = nodes[0]
+            .transfer_leader(Some(world.id(1)), seconds(3))
+            .await;
+        assert!(
+            refused
+                .unwrap_err()
+                .to_string()
+                .contains("cannot send entries")
+        );
+        world.kill(0).await;
+        wait_for("a leader is elected", || world.leader().is_some()).await;
+        assert_eq!(world.leader(), Some(2));
+        world.net.heal();
+        wait_for("the report ends", || nodes[1].faulty_links().is_empty()).await;
+    });
+}
+
+#[test]
+fn transfer_waits_for_a_lagging_voter_without_pausing_writes() {
+    run(4, async |world| {
+        let nodes = world.cluster(3).await;
+        let (leader, target) = (&nodes[0], world.id(2));
+        world.kill(2).await;
+        fill(leader, 20, 50_000).await;
+        let link = LinkSpec {
+            bytes_per_second: 125_000,
+            queue: Duration::from_millis(100),
+            round_trip: Duration::from_millis(2),
+            loss_percent: 0,
+        };
+        world.net.set_link(&world.address(2), link);
+        world.start(2).await;
+        sleep(Duration::from_secs(2)).await;
+        let before = term(leader);
+        let early = nodes[1]
+            .transfer_leader(Some(target), seconds(3))
+            .await
+            .unwrap_err();
+        assert_eq!(early.code(), ErrorCode::Timeout);
+        assert!(early.to_string().contains("has not caught up"), "{early}");
+        let writes = async {
+            loop {
+                let deadline = Instant::now() + Duration::from_millis(400);
+                write_by(&nodes[1], "k", "v", deadline).await.unwrap();
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            moved = leader.transfer_leader(Some(target), soon()) => assert_eq!(moved, Ok(target)),
+            () = writes => {}
+        }
+        assert_eq!(term(leader), before + 1);
+    });
+}
+
+#[test]
+fn failed_transfer_is_not_repeated() {
+    run(5, async |world| {
+        let nodes = world.cluster(3).await;
+        sleep(Duration::from_secs(3)).await;
+        let before = term(&nodes[0]);
+        // The successor passes its examination, and then cannot save its vote in time.
+        let sabotage = async {
+            while term(&nodes[0]) == before
+                && write_by(
+                    &nodes[0],
+                    "k",
+                    "v",
+                    Instant::now() + Duration::from_millis(30),
+                )
+                .await
+                .is_ok()
+            {}
+            world.pause(2);
+        };
+        world
+            .disk_latency(2)
+            .slow(Duration::from_millis(200), Duration::from_millis(200));
+        let (moved, ()) = tokio::join!(
+            nodes[0].transfer_leader(Some(world.id(2)), soon()),
+            sabotage
+        );
+        assert_eq!(moved.unwrap_err().code(), ErrorCode::CannotLead);
+        write(&nodes[0], "k", "v").await.unwrap();
+    });
+}
+
+#[test]
+fn small_voter_stops_following_and_returns_after_a_compaction() {
+    run(6, async |world| {
+        let nodes = world.cluster(3).await;
+        world.kill(2).await;
+        world.shrink_memory(2, 20_000);
+        let small = world.start(2).await;
+        for n in 0..1_500_u64 {
+            let key = format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            write(&nodes[0], &key, "v").await.unwrap();
+        }
+        let status = nodes[0].status();
+        assert_eq!(
+            (status.store.compacted, status.alarms.len()),
+            (Revision(0), 0)
+        );
+        assert!(small.is_short_of_memory() && small.check_lag().is_err());
+        assert!(small.status().store.revision.0 < status.store.revision.0 * 3 / 4);
+        execute(
+            &nodes[0],
+            Command::Delete(Delete {
+                keys: KeyRange::all(),
+                prev_kv: false,
+            }),
+        )
+        .await;
+        let revision = write(&nodes[0], "k", "v").await.unwrap();
+        execute(&nodes[0], Command::Compact(Compact { revision })).await;
+        wait_for("the member serves", || {
+            !small.is_short_of_memory() && small.check_lag().is_ok()
+        })
+        .await;
+        assert_eq!(read_all(&small).await.len(), 1);
+    });
+}
+
+#[test]
+fn leader_enforces_a_permission_as_soon_as_a_follower_has_acknowledged_it() {
+    run(7, async |world| {
+        let nodes = distant_cluster(&world).await;
+        enable_auth(&nodes[1], KeyRange::One("a".into()), Access::Read).await;
+        let late = Duration::from_millis(100);
+        world
+            .net
+            .set_latency(world.address(1), world.address(0), late);
+        world.disk_latency(2).stall();
+        sleep(Duration::from_millis(500)).await;
+        let commits = nodes[1].health_stats().follower_commits;
+        let grant: AuthCommand = auth::grant("r", KeyRange::all(), Access::Read);
+        execute(&nodes[1], Command::Auth(grant)).await;
+        assert!(nodes[1].health_stats().follower_commits > commits);
+        assert_eq!(nodes[0].auth().revision(), nodes[1].auth().revision());
+    });
+}
+
+#[test]
+fn founder_whose_log_has_lost_the_joins_does_not_continue_alone() {
+    run(8, async |world| {
+        let founder = world.bootstrap().await;
+        write(&founder, "k", "old").await.unwrap();
+        let (old, dir) = (world.disk(0).copy(), data_dir().join("wal"));
+        let hosts = [world.add_host(), world.add_host()];
+        for host in hosts {
+            world.join(host, &founder).await;
+        }
+        write(&founder, "k", "new").await.unwrap();
+        world.kill(0).await;
+        for name in old.list(&dir).unwrap() {
+            let bytes = read_file(&old, &dir.join(&name), u64::MAX).unwrap();
+            let file = world
+                .disk(0)
+                .open(&dir.join(name), OpenMode::Create)
+                .unwrap();
+            file.write_at(0, &bytes).unwrap();
+        }
+        isolate(&world, 0);
+        let founder = world.start(0).await;
+        assert!(founder.pending_replacement().is_some());
+        assert!(write_by(&founder, "k", "lost", seconds(3)).await.is_err());
+    });
+}
