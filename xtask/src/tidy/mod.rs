@@ -7,9 +7,11 @@
 //! - No file is modified.
 //! - Each violation names its location, the rule and the remedy.
 
+mod imports;
 mod injected_bugs;
 mod layering;
 mod links;
+mod modules;
 mod sources;
 
 use std::collections::BTreeMap;
@@ -75,5 +77,6 @@ fn check() -> Result<Vec<Violation>> {
         texts.insert(name, text);
     }
     violations.extend(links::check(&texts));
+    violations.extend(modules::check(&texts));
     Ok(violations)
 }

@@ -1,10 +1,12 @@
-//! Per-file rules: module docs, file length, use of openraft, layers and machine-specific paths.
+//! Per-file rules: module docs, file length, use of openraft, audited writes and machine-specific
+//! paths.
 //!
 //! The rules see only a file's name and contents, and never access the disk.
 
 use std::path::Path;
 
 use super::Violation;
+use super::modules::{API_DIR, API_LAYERS};
 
 const LINES_MAX: usize = 800;
 
@@ -18,26 +20,6 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 
 /// The only directory whose code may refer to openraft.
 const CONSENSUS_DIR: &str = "crates/hstore-node/src/raft/";
-
-const API_DIR: &str = "crates/hstore-api/src/";
-
-/// The layers in a directory. None may import an earlier one.
-const LAYERS: [(&str, &[&str]); 3] = [
-    (
-        API_DIR,
-        &[
-            "listener", "modes", "web", "dispatch", "services", "pipeline",
-        ],
-    ),
-    (
-        "crates/hstore-server/src/",
-        &["commands", "args", "serve", "reach"],
-    ),
-    (
-        "crates/hstore-server/src/reach/",
-        &["target", "discover", "connect", "context", "registry"],
-    ),
-];
 
 /// The calls of a node that write keys, which only `pipeline/write` may make.
 const KEY_WRITES: [&str; 7] = [
@@ -82,10 +64,7 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
             ));
         }
     }
-    let problems = LAYERS
-        .iter()
-        .filter_map(|(dir, layers)| check_layer(name, text, dir, layers));
-    violations.extend(problems.map(|message| Violation::new(name, message)));
+    violations.extend(check_key_writes(name, text).map(|message| Violation::new(name, message)));
     // The lockfile is generated, and the license is third-party text.
     if name != "Cargo.lock" && name != "LICENSE" {
         for (number, line) in text.lines().enumerate() {
@@ -101,32 +80,23 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
     violations
 }
 
-fn check_layer(path: &str, text: &str, dir: &str, layers: &[&str]) -> Option<String> {
-    let path = path.strip_prefix(dir).filter(|it| !it.contains("tests"))?;
-    let layer = layers.iter().position(|it| path.starts_with(it))?;
-    let parent = if dir.ends_with("src/") {
-        "crate"
-    } else {
-        "super"
-    };
+fn check_key_writes(name: &str, text: &str) -> Option<String> {
+    let path = name.strip_prefix(API_DIR)?;
+    let is_in_layer = API_LAYERS.iter().any(|layer| path.starts_with(layer));
+    if !is_in_layer || path.contains("tests") || path.starts_with("pipeline/write") {
+        return None;
+    }
     let code: String = text
         .split("\nmod tests {")
         .next()?
         .split_whitespace()
         .collect();
-    if let Some(earlier) = layers[..layer]
-        .iter()
-        .find(|it| code.contains(&format!("{parent}::{it}")))
-    {
-        return Some(format!(
-            "imports the earlier layer {earlier}; move what both need to a later one"
-        ));
-    }
     let call = KEY_WRITES
         .iter()
         .find(|it| code.contains(&format!("node.{it}(")))?;
-    (dir == API_DIR && !path.starts_with("pipeline/write"))
-        .then(|| format!("calls Node::{call}, which bypasses the audit log; use pipeline::write"))
+    Some(format!(
+        "calls Node::{call}, which bypasses the audit log; use pipeline::write"
+    ))
 }
 
 fn uses_openraft(line: &str) -> bool {
@@ -181,16 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn services_neither_import_the_dispatcher_nor_write_directly() {
-        for (text, allowed_in) in [
-            ("use crate::dispatch::A;", "web/a.rs"),
-            ("node\n.resign()", "pipeline/write/mod.rs"),
-        ] {
-            let check_api =
-                |path, text| check_layer(&format!("{API_DIR}{path}"), text, API_DIR, LAYERS[0].1);
-            assert!(check_api("services/a.rs", text).is_some(), "{text}");
-            assert_eq!(check_api(allowed_in, text), None);
-        }
+    fn services_do_not_write_directly() {
+        let check_api = |path| check_key_writes(&format!("{API_DIR}{path}"), "node\n.resign()");
+        assert!(check_api("services/a.rs").is_some());
+        assert_eq!(check_api("pipeline/write/mod.rs"), None);
     }
 
     #[test]
