@@ -24,8 +24,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::descriptors::{self, CLIENTS, Descriptor, HEADROOM_MIN, METRICS, PEERS, SPARE, Share};
-use crate::listener::stall::Delivery;
 use crate::memory::Account;
+use crate::stall::Delivery;
 
 /// Minimum idle time before a connection can be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(10);

@@ -27,6 +27,7 @@ mod options;
 mod pipeline;
 mod request_body;
 mod services;
+mod stall;
 mod stats;
 #[cfg(test)]
 mod testing;

@@ -23,11 +23,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::stall::{self, StallTimer};
 use super::unix;
 use super::warnings::Warnings;
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::descriptors::SHORTAGE;
+use crate::stall::{self, StallTimer, WRITE_TIMEOUT};
 
 /// Delay after a failed `accept`, typically for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -35,11 +35,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Consecutive failures of `accept` are logged once in this many attempts.
 const ATTEMPTS_PER_WARNING: u64 = 100;
 
-/// A connection is closed when a write has been blocked for this long.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// The same for a watcher. Its reads become visible only when they reopen a receive window, which
-/// can take megabytes.
+/// Replaces [`WRITE_TIMEOUT`] for a watcher. Its reads become visible only when they reopen a
+/// receive window, which can take megabytes.
 pub(super) const WATCH_WRITE_TIMEOUT: Duration = Duration::from_mins(10);
 
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(30);

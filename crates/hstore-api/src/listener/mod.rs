@@ -14,7 +14,6 @@ mod http2;
 mod incoming;
 mod send_budget;
 mod service;
-pub(crate) mod stall;
 mod standby;
 mod unix;
 mod waiting;

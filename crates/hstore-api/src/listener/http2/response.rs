@@ -18,12 +18,12 @@ use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::super::incoming::{WATCH_WRITE_TIMEOUT, WRITE_TIMEOUT};
+use super::super::incoming::WATCH_WRITE_TIMEOUT;
 use super::super::send_budget::SendPermit;
-use super::super::stall::{self, StallTimer};
 use super::super::warnings::Warnings;
 use super::ClientContext;
 use crate::pipeline::meter::call_metrics::MeteredBody;
+use crate::stall::{self, StallTimer, WRITE_TIMEOUT};
 use crate::web::PendingResponse;
 
 /// A blocked response is aborted unless the client accepts this many bytes per [`WRITE_TIMEOUT`],

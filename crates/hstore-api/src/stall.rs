@@ -15,7 +15,8 @@ use std::time::Duration;
 use hstore_node::ResponsePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::incoming::WRITE_TIMEOUT;
+/// A connection is closed when a write has been blocked for this long.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,7 +31,7 @@ const BYTE_TIME: Duration = Duration::from_micros(8);
 const PROGRESS_BYTES_MIN: usize = 4096;
 
 /// The logged cause of such an abort.
-pub(super) const CAUSE: &str = "the client is not reading, and others wait for its memory";
+pub(crate) const CAUSE: &str = "the client is not reading, and others wait for its memory";
 
 /// The progress of a connection's output.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ impl Delivery {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn record_write(&self, bytes: usize) {
+    pub(crate) fn record_write(&self, bytes: usize) {
         let mut state = self.lock();
         if state.blocked_since.take().is_some() || bytes >= PROGRESS_BYTES_MIN {
             let now = Instant::now();
@@ -62,17 +63,17 @@ impl Delivery {
     }
 
     /// Records that the socket is full, and returns for how long it has been.
-    pub(super) fn record_blocked(&self) -> Duration {
+    pub(crate) fn record_blocked(&self) -> Duration {
         let mut state = self.lock();
         state.blocked_since.get_or_insert(Instant::now()).elapsed()
     }
 
-    pub(super) fn set_permit(&self, permit: &Arc<ResponsePermit>) {
+    pub(crate) fn set_permit(&self, permit: &Arc<ResponsePermit>) {
         self.lock().permit = Arc::downgrade(permit);
     }
 
     /// Returns the memory of the HTTP/1 response that is being written, if it holds any.
-    pub(super) fn permit(&self) -> Option<Arc<ResponsePermit>> {
+    pub(crate) fn permit(&self) -> Option<Arc<ResponsePermit>> {
         self.lock().permit.upgrade()
     }
 
@@ -85,7 +86,7 @@ impl Delivery {
 
 /// Checks the progress of a connection while a write or a response is blocked.
 #[derive(Debug, Default)]
-pub(super) struct StallTimer {
+pub(crate) struct StallTimer {
     /// Allocated when it is first polled.
     next_check: Option<Pin<Box<Sleep>>>,
     checks: u32,
@@ -93,7 +94,7 @@ pub(super) struct StallTimer {
 
 impl StallTimer {
     /// Completes at each check, and schedules the next one.
-    pub(super) fn poll_check(
+    pub(crate) fn poll_check(
         &mut self,
         context: &mut Context<'_>,
         delivery: &Delivery,
@@ -114,12 +115,12 @@ impl StallTimer {
         Poll::Ready(())
     }
 
-    pub(super) fn record_progress(&mut self) {
+    pub(crate) fn record_progress(&mut self) {
         self.checks = 0;
     }
 
     /// Returns whether the blocked response that holds `permit` must be aborted.
-    pub(super) fn must_abort(&self, permit: &ResponsePermit) -> bool {
+    pub(crate) fn must_abort(&self, permit: &ResponsePermit) -> bool {
         self.checks >= CHECKS_MAX && permit.is_another_connection_waiting()
     }
 }
