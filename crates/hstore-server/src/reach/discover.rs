@@ -149,6 +149,12 @@ impl ClusterView {
             .flat_map(|member| [&member.name, &member.started_as]);
         names.filter(|name| !name.is_empty()).cloned().collect()
     }
+
+    /// Formats the cluster's name and members for messages.
+    pub(crate) fn summary(&self) -> String {
+        let members = self.member_names().join(", ");
+        format!("{} ({members})", self.description.cluster_name)
+    }
 }
 
 /// Returns the seeds in `HSTORE_SEEDS`, for commands that do not load settings.

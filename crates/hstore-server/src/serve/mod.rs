@@ -20,8 +20,10 @@
 mod admission;
 mod decision;
 mod directory;
+mod errors;
 mod formation;
 pub(crate) mod member_marker;
+mod open_files;
 mod options;
 mod plan;
 mod progress;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use hstore_node::Identity;
 use hstore_term::{CommandError, command_error};
 
-use super::run::shutdown::REJOIN_HINT;
+use super::errors::REJOIN_HINT;
 
 /// Entrypoint scripts search the log for this text.
 pub(crate) const ETCD_LOG_LINE: &str = "the member has been permanently removed from the cluster";

@@ -8,12 +8,11 @@ use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Member;
-use hstore_node::{Identity, Node, NodeConfig, NodeOptions, StartError};
+use hstore_node::{Identity, Node, NodeConfig, NodeOptions};
 use hstore_runtime::data_dir::NodeLocation;
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
 use hstore_runtime::dynamic_settings::repair_config;
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
-use hstore_storage::os::has_run_out_of_descriptors;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_telemetry::metrics::MeteredDisk;
 use hstore_telemetry::{logging, otlp};
@@ -25,11 +24,12 @@ use super::admission::founding;
 use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
+use super::errors::{resource_error, start_error};
 use super::formation;
 use super::formation::monitor::Monitor;
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
-use super::plan::{Planner, StartPlan, open_files};
+use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
 use super::run::control::ShutdownHandle;
@@ -466,33 +466,6 @@ fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u6
     config.watch_progress_interval = settings.watch_progress_interval;
     config.follows_requests = settings.otlp_endpoint.is_some();
     config
-}
-
-pub(super) fn start_error(error: &StartError, data: &Path) -> CommandError {
-    if let StartError::Disk(cause) | StartError::Internal(cause) = error
-        && has_run_out_of_descriptors()
-    {
-        return command_error!(DataUnusable, "out of file descriptors: {cause}")
-            .hint(open_files::HINT);
-    }
-    let err = CommandError::new(error.code(), format!("{}: {error}", data.display()));
-    match error {
-        StartError::Corrupt(_) => err.hint(data_dir::damage_hint(data)),
-        StartError::NoCluster | StartError::NoIdentity => err.hint(
-            "nothing was changed; if other nodes are running, remove this one and rejoin with an \
-             empty data directory",
-        ),
-        StartError::TooNew(_) => {
-            err.hint("run the version of hstore that wrote it, or a newer one")
-        }
-        StartError::DiskFull(_) => err.hint("free disk space, then start the node again"),
-        StartError::Disk(_) => err.hint("check the disk, then start the node again"),
-        StartError::Config(_) | StartError::Internal(_) => err,
-    }
-}
-
-pub(super) fn resource_error(error: impl std::fmt::Display) -> CommandError {
-    command_error!(Internal, "cannot allocate system resources: {error}")
 }
 
 #[cfg(test)]

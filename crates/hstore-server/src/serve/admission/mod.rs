@@ -29,7 +29,6 @@ use self::join::JoinHosts;
 use super::decision::{Decision, Join};
 use super::formation::{self, Formation};
 use super::options::ServeOptions;
-use super::plan::describe_cluster;
 use super::plan::preflight::Preflight;
 use super::run::control::ShutdownHandle;
 use super::run::supervisor::Supervisor;
@@ -254,7 +253,7 @@ impl Admission<'_> {
     }
 
     fn report_join(&self, view: &ClusterView, name: &str) {
-        let cluster = describe_cluster(view);
+        let cluster = view.summary();
         let mut message = format!("joining cluster {cluster} as {name}");
         if view.member_names().iter().any(|other| other == name) {
             message += "; a member of that name is replaced if it is down";

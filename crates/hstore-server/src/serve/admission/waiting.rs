@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::ports::{Ports, Purpose};
+use crate::serve::errors::resource_error;
 use crate::serve::security::api_config;
-use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
 /// How long [`WaitingListeners::release`] waits for connections to close.

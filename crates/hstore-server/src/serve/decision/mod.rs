@@ -18,8 +18,7 @@ use hstore_runtime::data_dir::damage_hint;
 use hstore_term::{CommandError, command_error};
 
 use super::directory::Directory;
-use super::plan::describe_cluster;
-use super::start::start_error;
+use super::errors::start_error;
 use crate::reach::discover::ClusterView;
 
 /// The observations that determine how a node starts.
@@ -227,7 +226,7 @@ impl Refusal<'_> {
                 .hint(hint);
             }
             Refusal::OtherName { own, wanted } => (own, wanted.to_owned()),
-            Refusal::OtherCluster { own, other } => (own, describe_cluster(other)),
+            Refusal::OtherCluster { own, other } => (own, other.summary()),
             Refusal::NoCluster => return start_error(&StartError::NoCluster, data),
         };
         command_error!(

@@ -13,7 +13,7 @@ use hstore_term::{CommandError, Exit, command_error};
 use hstore_tls::Port;
 use tokio::time::{Instant, sleep};
 
-use super::{describe_cluster, lan};
+use super::lan;
 use crate::reach::discover::{self, ClusterView};
 use crate::route::is_loopback;
 use crate::serve::admission::enroll::{self, NodeCredentials};
@@ -175,7 +175,7 @@ impl Locator<'_> {
         if let (Some(host), Some(wanted)) = (host, wanted)
             && !view.matches(wanted)
         {
-            let found = describe_cluster(&view);
+            let found = view.summary();
             return Err(command_error!(
                 ClusterMismatch,
                 "{host} belongs to cluster {found}, not {wanted}"

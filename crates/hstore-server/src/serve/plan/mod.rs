@@ -11,7 +11,6 @@
 mod lan;
 mod locate;
 pub(super) mod old_cluster;
-pub(super) mod open_files;
 pub(super) mod preflight;
 
 use std::path::Path;
@@ -384,7 +383,7 @@ impl Planner<'_> {
                 .iter()
                 .find(|discovered| discovered.matches(name))
             {
-                Some(discovered) => describe_cluster(discovered),
+                Some(discovered) => discovered.summary(),
                 None => return Ok(()),
             }
         };
@@ -394,7 +393,7 @@ impl Planner<'_> {
     }
 
     fn confirm_bootstrap(&self, running: &[ClusterView]) -> Result<(), CommandError> {
-        let existing: Vec<String> = running.iter().map(describe_cluster).collect();
+        let existing: Vec<String> = running.iter().map(ClusterView::summary).collect();
         let existing = existing.join(", ");
         if self.may_prompt && hstore_term::prompt::is_interactive() {
             let question = format!(
@@ -517,14 +516,4 @@ async fn try_host(host: &str) -> Option<ClusterView> {
         .await
         .ok()?
         .ok()
-}
-
-/// Formats a cluster's name and members for messages.
-pub(super) fn describe_cluster(discovered: &ClusterView) -> String {
-    let members = discovered.member_names();
-    format!(
-        "{} ({})",
-        discovered.description.cluster_name,
-        members.join(", ")
-    )
 }

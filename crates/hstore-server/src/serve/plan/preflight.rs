@@ -10,7 +10,7 @@ use crate::ports::ListenHosts;
 use crate::route;
 use crate::serve::decision::{Decision, decide};
 use crate::serve::directory::Directory;
-use crate::serve::security;
+use crate::serve::{open_files, security};
 use crate::settings::Sources;
 
 /// Runs the checks of a start with etcd's command line, and returns the loaded certificates.
@@ -31,7 +31,7 @@ pub(crate) struct Preflight {
 impl Preflight {
     pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
         let (settings, security) = (&plan.settings, &plan.security);
-        super::open_files::check(&plan.location.data)?;
+        open_files::check(&plan.location.data)?;
         // Damage is reported once the directory is locked.
         let directory = Directory::read(&plan.location.data).unwrap_or(Directory::Empty(None));
         let decision = decide(plan.facts(&directory, false));

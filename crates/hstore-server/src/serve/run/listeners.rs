@@ -16,10 +16,10 @@ use super::seeds;
 use super::split::SplitDetector;
 use super::standby::StandbyConfig;
 use crate::ports::{ListenAddress, Ports, Purpose};
-use crate::serve::plan::open_files::connection_threads;
+use crate::serve::errors::resource_error;
+use crate::serve::open_files::connection_threads;
 use crate::serve::security::api_config;
 use crate::serve::security::certificates::Certificates;
-use crate::serve::start::resource_error;
 use crate::settings::Settings;
 
 /// The listeners and background tasks of a server.

@@ -27,6 +27,7 @@ use super::ready::{become_ready, sync_addresses};
 use super::server::RunningServer;
 use super::standby::Standby;
 use super::supervisor::Supervisor;
+use crate::serve::errors::REJOIN_HINT;
 use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
 use crate::serve::removal;
@@ -40,9 +41,6 @@ const THREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time allowed for a non-graceful stop.
 const STOP_NOW_TIMEOUT: Duration = Duration::from_millis(300);
-
-pub(crate) const REJOIN_HINT: &str = "to rejoin, use an empty data directory; keep this one if the \
-    cluster was recovered from a node with older data";
 
 enum StopCause {
     Requested(ShutdownMode),
@@ -341,10 +339,7 @@ fn halt_error(name: &str, halt: &Halt) -> CommandError {
              directory",
         )
     } else if matches!(halt, Halt::OutOfDescriptors(_)) {
-        (
-            ErrorCode::DataUnusable,
-            crate::serve::plan::open_files::HINT,
-        )
+        (ErrorCode::DataUnusable, crate::serve::open_files::HINT)
     } else {
         (
             ErrorCode::FormatTooNew,

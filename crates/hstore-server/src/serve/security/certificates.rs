@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{security_error, trust_error};
-use crate::serve::run::shutdown::REJOIN_HINT;
+use crate::serve::errors::REJOIN_HINT;
 
 const DIR: &str = "tls";
 pub(crate) const TRUST_FILE: MirroredFile = MirroredFile {
