@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
-use hstore_etcd_snapshot::is_etcd_directory;
+use hstore_etcd_snapshot::{EtcdDirectory, Summary, is_etcd_directory};
 use hstore_node::{Identity, Stage};
 use hstore_runtime::data_dir::{ETCD_KEPT, has_member_files, read_identity};
 use hstore_runtime::{StartRecord, recovery};
 use hstore_term::CommandError;
 
-use super::formation::fence::{STAGING, is_fenced};
-use super::formation::record::Record;
-use super::{EtcdData, member_marker};
+use super::fence_file::is_fenced;
+use super::files::{MEMBER, STAGING};
+use super::formation_record::Record;
+use super::member_marker;
+use super::progress::log_etcd_progress;
 
 /// The state of a data directory.
 #[derive(Clone, Debug)]
@@ -81,7 +83,14 @@ impl Directory {
 fn has_later_restore(data: &Path) -> bool {
     let modified = |name| data.join(name).metadata().and_then(|it| it.modified()).ok();
     modified("member/snap/db") > modified("identity")
-        && EtcdData::open(data, None).is_ok_and(|it| it.is_restored())
+        && !data.join(ETCD_KEPT).join(MEMBER).exists()
+        && EtcdDirectory::open(data, None, &mut log_etcd_progress())
+            .is_ok_and(|it| is_restored(it.summary()))
+}
+
+/// Returns whether no leader has written to etcd's log, as after `etcdutl snapshot restore`.
+pub(super) fn is_restored(summary: &Summary) -> bool {
+    summary.last_term == 1
 }
 
 /// Returns whether `data` holds the state of a member, so that the `--initial` flags may be stale.

@@ -14,8 +14,8 @@ use hstore_runtime::random::random_nonzero;
 use hstore_runtime::recovery::keep_owner;
 use hstore_term::{CommandError, IoContext as _};
 
-use super::formation::fence::{self, FENCE, MEMBER};
-use super::formation::record::{NODE_ENTRIES, move_entries};
+use super::fence_file::{FENCE, is_fenced, keep_etcd_out};
+use super::files::{self, MEMBER, NODE_ENTRIES, move_entries};
 
 /// A file in place of the log, whose absence also makes etcd start over.
 const MARKER: &str = "member/wal";
@@ -44,20 +44,20 @@ const OTHER_ENTRIES: [&str; 8] = [
 
 /// Keeps etcd out of the locked directory of a node, and writes the marker.
 pub(crate) fn write(data: &Path) -> Result<(), CommandError> {
-    fence::keep_etcd_out(data)?;
+    keep_etcd_out(data)?;
     // Release 0.1.0 could run beside etcd's files.
     if is_etcd_directory(data) || data.join(RECORD).exists() {
         return Ok(());
     }
     let member = data.join(MEMBER);
     if member.is_file() {
-        fence::remove(data, MEMBER)?;
+        files::remove(data, MEMBER)?;
     }
     let created = fs::create_dir_all(&member).and_then(|()| sync(data));
     created.io_context(member.display())?;
     let id = format!("{:016x}\n", random_nonzero());
     for (name, text) in [(MARKER, MARKER_TEXT), (RECORD, RECORD_TEXT)] {
-        fence::write(&data.join(name), &[&id, text, &id].concat())?;
+        files::write(&data.join(name), &[&id, text, &id].concat())?;
     }
     for name in [FENCE, MEMBER, RECORD] {
         keep_owner(data, &data.join(name));
@@ -81,9 +81,9 @@ fn kept_name(id: u64) -> String {
 
 /// Removes a `member/` that has only the marker.
 pub(super) fn remove(data: &Path) -> Result<(), CommandError> {
-    fence::remove(data, RECORD)?;
+    files::remove(data, RECORD)?;
     if data.join(MEMBER).is_dir() && !is_etcd_directory(data) {
-        fence::remove(data, MARKER)?;
+        files::remove(data, MARKER)?;
         fs::remove_dir(data.join(MEMBER)).io_context(data.join(MEMBER).display())?;
     }
     Ok(())
@@ -100,7 +100,7 @@ pub(super) fn needs_reset(data: &Path) -> bool {
 /// Returns whether `member/` has a marker that does not belong to the files beside it.
 pub(super) fn is_stray(data: &Path) -> bool {
     let ids = read_id(&data.join(MARKER)).zip(read_id(&data.join(RECORD)));
-    let is_alone = || !fence::is_fenced(data) && !has_member_files(data);
+    let is_alone = || !is_fenced(data) && !has_member_files(data);
     ids.is_some_and(|(marker, record)| marker != record)
         || data.join(MARKER).is_file() && is_alone()
 }
@@ -152,7 +152,7 @@ pub(super) fn reset(data: &Path) -> Result<(), CommandError> {
         .and_then(|()| sync(data))
         .io_context(kept.display())?;
     tracing::warn!(kept = %kept.display(), "member/ was deleted or replaced, so the previous data was set aside");
-    fence::remove(data, RECORD)
+    files::remove(data, RECORD)
 }
 
 fn list(dir: &Path) -> Vec<String> {

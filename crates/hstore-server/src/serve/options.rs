@@ -9,7 +9,7 @@ use hstore_runtime::data_dir::StartMode;
 use hstore_storage::disk::Disk;
 use hstore_tls::JoinToken;
 
-use super::formation::EtcdStart;
+use super::formation_record::Listed;
 use super::progress::Progress;
 use crate::settings::Sources;
 
@@ -38,6 +38,21 @@ pub(crate) struct JoinOptions {
     pub(crate) token: Option<JoinToken>,
     /// How long to keep looking for the cluster, if the user has said so.
     pub(crate) wait: Option<Duration>,
+}
+
+/// The parts of etcd's command line that apply only until the member has a cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct EtcdStart {
+    /// All of `--initial-cluster`, or none without that flag.
+    pub(crate) members: Vec<Listed>,
+    /// The name of a new cluster with several members.
+    pub(crate) token: Option<String>,
+    /// `--initial-cluster-token` as a cluster name, if it is given.
+    pub(crate) explicit_token: Option<String>,
+    /// Whether `--initial-cluster-state` is `existing`.
+    pub(crate) is_joining: bool,
+    pub(crate) forces_new_cluster: bool,
+    pub(crate) wal_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

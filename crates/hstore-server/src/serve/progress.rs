@@ -1,6 +1,7 @@
 //! Reports startup progress to the terminal, or through a pipe to the parent of a background node.
 
 use std::io::{BufRead, IsTerminal as _};
+use std::time::{Duration, Instant};
 
 use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
@@ -8,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::render::Banner;
 use crate::render::Output;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message to the parent process, sent as one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -151,6 +154,21 @@ pub(crate) fn wait_until_ready(
         "the node exited during startup without reporting an error"
     )
     .hint("see server.log in the data directory"))
+}
+
+/// Returns a callback that logs how far etcd's files have been read.
+pub(super) fn log_etcd_progress() -> impl FnMut(hstore_etcd_snapshot::Progress) {
+    let mut reported = Instant::now();
+    move |update| {
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            let (done, total) = (
+                output::bytes(update.done_bytes),
+                output::bytes(update.total_bytes),
+            );
+            tracing::info!(%done, %total, "{}", update.step);
+        }
+    }
 }
 
 #[cfg(test)]

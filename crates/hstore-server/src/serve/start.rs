@@ -25,7 +25,6 @@ use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
 use super::errors::{resource_error, start_error};
-use super::formation;
 use super::formation::monitor::Monitor;
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
@@ -38,7 +37,7 @@ use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register, registry_entry};
 use super::run::split::SplitDetector;
 use super::run::supervisor::Supervisor;
-use super::{member_marker, removal};
+use super::{formation_record, member_marker, removal};
 use crate::ports::{self, Ports};
 use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
@@ -351,7 +350,7 @@ fn repair_mirrored_files(data: &Path) -> Result<(), CommandError> {
     for file in [
         StartRecord::MIRRORED,
         hstore_runtime::recovery::PREDECESSORS,
-        formation::record::FILE,
+        formation_record::FILE,
         super::security::certificates::TRUST_FILE,
     ] {
         let failed = |error| CommandError::from_io(data.join(file.name).display(), &error);

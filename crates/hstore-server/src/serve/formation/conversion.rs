@@ -13,8 +13,9 @@ use hstore_storage::store::{InitialSegments, StoreFault};
 use hstore_term::{CommandError, IoContext as _};
 
 use super::etcd_data::refuse;
-use super::fence::{self, SEGMENTS};
 use crate::ports::Ports;
+use crate::serve::fence_file::is_fenced;
+use crate::serve::files::{self, SEGMENTS};
 
 /// The values of a younger conversion are not read back, because writes are paused meanwhile.
 const FRESH_TIME: Duration = Duration::from_secs(2);
@@ -33,8 +34,8 @@ struct Cleanup {
 
 impl Drop for Cleanup {
     fn drop(&mut self) {
-        if !fence::is_fenced(&self.data)
-            && let Err(error) = fence::remove(&self.data, SEGMENTS)
+        if !is_fenced(&self.data)
+            && let Err(error) = files::remove(&self.data, SEGMENTS)
         {
             tracing::warn!(%error, "cannot remove the converted copy of etcd's data");
         }

@@ -16,7 +16,6 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::EtcdStart;
 use super::election::{self, Step};
 use super::etcd_data::removed_member;
 use super::etcd_peers::{EtcdPeers, Hash};
@@ -32,6 +31,7 @@ use crate::serve::admission::enroll::describe_peer;
 use crate::serve::admission::rounds::Rounds;
 use crate::serve::admission::waiting::WaitingListeners;
 use crate::serve::directory::Directory;
+use crate::serve::options::EtcdStart;
 use crate::serve::recover;
 use crate::serve::run::supervisor::log_peer_connection;
 

@@ -7,12 +7,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hstore_core::auth::{Auth, TokenKey};
 use hstore_core::machine::Machine;
 use hstore_etcd_snapshot::{
-    Checksums, Contents, Error, EtcdDirectory, EtcdSnapshot, Progress, Summary, is_etcd_directory,
+    Checksums, Contents, Error, EtcdDirectory, EtcdSnapshot, Summary, is_etcd_directory,
 };
 use hstore_runtime::StartRecord;
 use hstore_runtime::bootstrap::DataDirBuilder;
@@ -22,17 +22,18 @@ use hstore_storage::os::OsDisk;
 use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
 
 use super::conversion::Conversion;
-use super::fence::{self, MEMBER, SEGMENTS, STAGING, is_fenced};
-use super::record::move_entries;
+use super::fence;
 use crate::ports::Ports;
 use crate::serve::decision::Refusal;
+use crate::serve::directory;
+use crate::serve::fence_file::is_fenced;
+use crate::serve::files::{self, MEMBER, SEGMENTS, STAGING, move_entries};
+use crate::serve::progress::log_etcd_progress;
 
 /// A node needs room for the data, for a snapshot that replaces it, and this much for its log.
 const LOG_BYTES: u64 = 256 << 20;
 
 const SPACE_HINT: &str = "free disk space, or shrink the database with etcdctl defrag";
-
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files of a stopped etcd member.
 pub(crate) struct EtcdData {
@@ -58,7 +59,8 @@ impl EtcdData {
         let has_wal_in_the_way = is_in_the_way(data, wal_dir);
         let moved_wal = Some(kept.join("wal")).filter(|dir| has_wal_in_the_way && dir.exists());
         let wal_dir = moved_wal.as_deref().or(wal_dir);
-        let directory = EtcdDirectory::open(root, wal_dir, &mut log_progress()).map_err(refuse)?;
+        let directory =
+            EtcdDirectory::open(root, wal_dir, &mut log_etcd_progress()).map_err(refuse)?;
         Ok(EtcdData {
             data: data.to_owned(),
             has_wal_in_the_way,
@@ -70,9 +72,8 @@ impl EtcdData {
         })
     }
 
-    /// Returns whether no leader has written to the log, as after `etcdutl snapshot restore`.
-    pub(in crate::serve) fn is_restored(&self) -> bool {
-        self.summary.last_term == 1
+    pub(super) fn is_restored(&self) -> bool {
+        directory::is_restored(&self.summary)
     }
 
     /// Returns the contents, once they are verified.
@@ -142,7 +143,7 @@ impl EtcdData {
         };
         self.check_layout()?;
         if converts {
-            fence::remove(&self.data, SEGMENTS)?;
+            files::remove(&self.data, SEGMENTS)?;
         }
         self.check_disk()?;
         let mut conversion = converts
@@ -150,7 +151,7 @@ impl EtcdData {
             .transpose()?;
         let segments = conversion.as_mut().map(|it| &mut it.segments);
         let (snapshot, checksums) = directory
-            .replay_with_checksums(rand::random(), segments, &mut log_progress())
+            .replay_with_checksums(rand::random(), segments, &mut log_etcd_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
@@ -252,7 +253,7 @@ impl EtcdData {
         if staging.join("identity").exists() && !staging.join("snapshots").exists() {
             move_entries(&self.data, &staging, &["snapshots"])?;
         }
-        fence::remove(&self.data, STAGING)?;
+        files::remove(&self.data, STAGING)?;
         self.convert()?;
         let ((snapshot, machine), mut conversion) = self
             .verified
@@ -260,10 +261,10 @@ impl EtcdData {
             .expect("the data was converted");
         if !conversion.is_intact() {
             drop(conversion);
-            fence::remove(&self.data, SEGMENTS)?;
+            files::remove(&self.data, SEGMENTS)?;
             conversion = Conversion::start(&self.data)?;
             snapshot
-                .write(&mut conversion.segments, &mut log_progress())
+                .write(&mut conversion.segments, &mut log_etcd_progress())
                 .map_err(refuse)?;
         }
         let options = DataDirOptions {
@@ -281,7 +282,7 @@ impl EtcdData {
             revision = snapshot.contents().revision.0,
             "converted etcd's data"
         );
-        fence::remove(&self.data, STAGING)
+        files::remove(&self.data, STAGING)
     }
 }
 
@@ -303,19 +304,5 @@ pub(super) fn refuse(error: Error) -> CommandError {
         refusal.hint(SPACE_HINT)
     } else {
         refusal
-    }
-}
-
-fn log_progress() -> impl FnMut(Progress) {
-    let mut reported = Instant::now();
-    move |update| {
-        if reported.elapsed() >= REPORT_INTERVAL {
-            reported = Instant::now();
-            let (done, total) = (
-                output::bytes(update.done_bytes),
-                output::bytes(update.total_bytes),
-            );
-            tracing::info!(%done, %total, "{}", update.step);
-        }
     }
 }

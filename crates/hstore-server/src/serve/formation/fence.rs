@@ -5,48 +5,24 @@
 //! - None of etcd's files is changed or deleted.
 //! - Both directions can be repeated after a crash at any step, in either order.
 
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
 use hstore_client::local::Registry;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::{ETCD_KEPT, lock_error};
-use hstore_storage::os::{OsDisk, replace_file};
-use hstore_storage::store::InitialSegments;
-use hstore_term::{CommandError, IoContext as _, command_error};
+use hstore_storage::os::OsDisk;
+use hstore_term::{CommandError, command_error};
 
-use super::record::{self, Record, move_entries};
 use crate::serve::directory::Directory;
+use crate::serve::fence_file::{FENCE, FENCE_TEXT, is_fenced};
+use crate::serve::files::{MEMBER, SEGMENTS, STAGING, move_entries, remove, write};
+use crate::serve::formation_record::{self, Record};
 use crate::serve::member_marker;
-
-/// etcd 3.4 to 3.7 refuse a directory that has both of these entries, so creating one file fences it.
-pub(in crate::serve) const MEMBER: &str = "member";
-pub(in crate::serve) const FENCE: &str = "proxy";
-
-const FENCE_TEXT: &str = "hstore has taken over this directory, and this file keeps etcd from \
-    starting in it.\nTo return to etcd, follow hstore's migration guide.\n";
-
-/// The subdirectory in which each member converts the data.
-pub(in crate::serve) const SEGMENTS: &str = InitialSegments::DIR;
-
-/// The subdirectory in which the founder assembles its node.
-pub(in crate::serve) const STAGING: &str = "convert.tmp";
 
 /// Marks the kept files of a member whose data differed from the cluster's.
 const DIFFERS: &str = "DIFFERS";
-
-pub(in crate::serve) fn is_fenced(data: &Path) -> bool {
-    data.join(FENCE).is_file()
-}
-
-/// Durably creates the file that makes etcd refuse the directory.
-pub(in crate::serve) fn keep_etcd_out(data: &Path) -> Result<(), CommandError> {
-    if is_fenced(data) {
-        return Ok(());
-    }
-    write(&data.join(FENCE), FENCE_TEXT)
-}
 
 /// Durably fences the directory, and sets etcd's `entries` aside.
 pub(super) fn fence(data: &Path, entries: &[&str]) -> Result<(), CommandError> {
@@ -103,9 +79,12 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
              member then withdraws its vote, and can be aborted too"
         )));
     }
-    let (kept, copy) = (data.join(ETCD_KEPT), format!("{}.copy", record::FILE.name));
+    let (kept, copy) = (
+        data.join(ETCD_KEPT),
+        format!("{}.copy", formation_record::FILE.name),
+    );
     // Without its record, the member is a new candidate, which voids the votes for it.
-    for name in [&copy, record::FILE.name, SEGMENTS, STAGING] {
+    for name in [&copy, formation_record::FILE.name, SEGMENTS, STAGING] {
         remove(data, name)?;
     }
     member_marker::remove(data)?;
@@ -116,25 +95,6 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
     remove(&kept, DIFFERS)?;
     let _is_absent_or_has_other_files = fs::remove_dir(&kept);
     remove(data, FENCE).map(|()| true)
-}
-
-pub(in crate::serve) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
-    replace_file(path, text.as_bytes()).io_context(path.display())
-}
-
-/// Durably removes an entry of `dir`, if it exists.
-pub(in crate::serve) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
-    let path = dir.join(name);
-    match if [SEGMENTS, STAGING].contains(&name) {
-        fs::remove_dir_all(&path)
-    } else {
-        fs::remove_file(&path)
-    } {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed
-            .and_then(|()| fs::File::open(dir)?.sync_all())
-            .io_context(path.display()),
-    }
 }
 
 #[cfg(test)]

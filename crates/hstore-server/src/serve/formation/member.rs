@@ -18,13 +18,16 @@ use hstore_storage::snapshot::newest_unverified;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 
+use super::election;
 use super::etcd_data::{EtcdData, removed_member};
-use super::fence::{self, is_fenced, keeps_differing_data, mark_differing};
-use super::record::Record;
+use super::fence::{keeps_differing_data, mark_differing};
 use super::state::{Candidate, EtcdContents, EtcdLog, Listed, Peer, Source, State};
-use super::{EtcdStart, election};
 use crate::ports::Ports;
 use crate::serve::directory::Directory;
+use crate::serve::fence_file::is_fenced;
+use crate::serve::files;
+use crate::serve::formation_record::Record;
+use crate::serve::options::EtcdStart;
 
 /// Invariant: a change of `state` that others rely on is durable when the method returns.
 pub(super) struct Member {
@@ -311,7 +314,7 @@ impl Member {
             etcd.check_layout()?;
             if etcd.conversion.is_none() {
                 // The copy of an earlier process could make the check of the free space fail.
-                fence::remove(&self.data, fence::SEGMENTS)?;
+                files::remove(&self.data, files::SEGMENTS)?;
             }
             // The cluster has the data, so a member whose own is unusable may still join.
             if let Err(error) = etcd.verify() {

@@ -22,11 +22,10 @@ mod member;
 pub(super) mod monitor;
 mod probes;
 mod recent_writes;
-pub(super) mod record;
 mod report;
 mod state;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hstore_term::CommandError;
 
@@ -34,23 +33,7 @@ pub(crate) use self::conversion::Conversion;
 pub(super) use self::driver::Formation;
 pub(crate) use self::etcd_data::EtcdData;
 pub(crate) use self::probes::Exchange;
-use self::record::Record;
-pub(crate) use self::state::Listed;
-
-/// The parts of etcd's command line that apply only until the member has a cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct EtcdStart {
-    /// All of `--initial-cluster`, or none without that flag.
-    pub(crate) members: Vec<Listed>,
-    /// The name of a new cluster with several members.
-    pub(crate) token: Option<String>,
-    /// `--initial-cluster-token` as a cluster name, if it is given.
-    pub(crate) explicit_token: Option<String>,
-    /// Whether `--initial-cluster-state` is `existing`.
-    pub(crate) is_joining: bool,
-    pub(crate) forces_new_cluster: bool,
-    pub(crate) wal_dir: Option<PathBuf>,
-}
+use super::formation_record::Record;
 
 /// Returns the number of voters that the cluster needs before it first serves clients.
 pub(super) fn initial_majority(data: &Path) -> Result<Option<usize>, CommandError> {

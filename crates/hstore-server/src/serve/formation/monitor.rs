@@ -17,12 +17,13 @@ use hstore_tls::{Port, Security};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use super::EtcdStart;
 use super::dissolution::{self, Barrier, Step};
 use super::probes::{ELECTION_INTERVAL, INTERVAL, PROBE_TIMEOUT, Probes};
-use super::record::Record;
 use super::state::{Candidate, Cluster, EtcdLog, Listed, Peer, Source, State};
 use super::{fence, report};
+use crate::serve::files;
+use crate::serve::formation_record::Record;
+use crate::serve::options::EtcdStart;
 use crate::serve::run::control::{ShutdownHandle, ShutdownMode};
 use crate::serve::run::gate::Cause;
 use crate::serve::run::split::{Foreign, SplitDetector};
@@ -80,7 +81,7 @@ impl Monitor {
             },
             record,
             may_leave: etcd.is_some(),
-            has_initial_segments: data.join(fence::SEGMENTS).exists(),
+            has_initial_segments: data.join(files::SEGMENTS).exists(),
             settled_at: Instant::now() + 2 * PROBE_TIMEOUT,
             split: Arc::clone(split),
             control,
@@ -282,7 +283,7 @@ impl Monitor {
         let mut cluster = own.cluster.clone().unwrap_or_default();
         // A node that is in its own membership has installed its first snapshot.
         if own.is_ready && std::mem::take(&mut self.has_initial_segments) {
-            block_in_place(|| fence::remove(&self.data, fence::SEGMENTS))?;
+            block_in_place(|| files::remove(&self.data, files::SEGMENTS))?;
         }
         let exchange = &self.control.exchange;
         if own.is_takeover() && own.is_ready {

@@ -2,52 +2,12 @@
 //! of `Discovery.Probe` (docs/formats.md).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use hstore_etcd_snapshot::Fingerprint;
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::serve::formation_record::{Candidate, EtcdContents, Listed, Source};
+
 pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
-
-/// A member that `--initial-cluster` or etcd's directory lists.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Listed {
-    /// Empty if the member has never started.
-    pub(crate) name: String,
-    /// The peer URL.
-    pub(crate) address: String,
-    pub(crate) is_learner: bool,
-}
-
-/// The data from which a cluster starts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Source {
-    #[default]
-    Empty,
-    /// A restored snapshot that no cluster has written to.
-    Snapshot { revision: i64 },
-    /// The log of an etcd cluster, of which each member has its own part.
-    Etcd { cluster: u64 },
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Source::Empty => f.write_str("no data"),
-            Source::Snapshot { revision } => write!(f, "a snapshot of revision {revision}"),
-            Source::Etcd { cluster } => write!(f, "the data of etcd cluster {cluster:x}"),
-        }
-    }
-}
-
-/// Identifies a candidacy. A member that loses its directory or withdraws its vote gets a new `id`,
-/// which voids the votes for it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Candidate {
-    pub(super) name: String,
-    pub(super) id: u64,
-}
 
 /// A member's place in etcd's cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,23 +40,6 @@ impl EtcdLog {
             .members
             .get(&member)
             .map_or("a member", String::as_str)
-    }
-}
-
-/// The committed state in a member's etcd directory or, once it runs, in that of its founder.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EtcdContents {
-    /// The names of the members, by etcd's ID.
-    pub(super) members: BTreeMap<u64, String>,
-    /// It is set once the data is verified.
-    pub(super) fingerprint: Option<Fingerprint>,
-    /// The voters whose data differs from that of a majority.
-    pub(super) diverged: Vec<u64>,
-}
-
-impl EtcdContents {
-    pub(super) fn is_unknown(&self) -> bool {
-        self.members.is_empty()
     }
 }
 

@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::tests::{ETCD, SNAPSHOT, member, peer};
 use super::*;
 use crate::serve::formation::dissolution::{self, Barrier};
-use crate::serve::formation::record::Record;
+use crate::serve::formation_record::Record;
 
 struct Host {
     state: State,

@@ -1,37 +1,25 @@
 //! The `formation` file: a member's vote, and how its cluster began (docs/formats.md).
 
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::{fs, io};
+use std::{fmt, io};
 
-use hstore_runtime::StartRecord;
+use hstore_etcd_snapshot::Fingerprint;
 use hstore_runtime::random::random_nonzero;
 use hstore_storage::os::MirroredFile;
 use hstore_term::{CommandError, IoContext as _, command_error};
 use serde::{Deserialize, Serialize};
 
-use super::state::{Candidate, EtcdContents, Listed, Source};
+use super::files::{NODE_ENTRIES, move_entries};
 
-pub(in crate::serve) const FILE: MirroredFile = MirroredFile {
+pub(super) const FILE: MirroredFile = MirroredFile {
     name: "formation",
     is_valid: |bytes| serde_json::from_slice::<Stored<Record>>(bytes).is_ok(),
 };
 const VERSION: u32 = 1;
 
-/// The entries of a data directory that belong to a node's cluster.
-pub(in crate::serve) const NODE_ENTRIES: [&str; 9] = [
-    "identity",
-    StartRecord::COPY,
-    StartRecord::FILE,
-    "snapshots",
-    "store",
-    "wal",
-    "last-scrub",
-    "repair-history",
-    "replacement",
-];
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::serve) struct Record {
+pub(super) struct Record {
     /// The ID of this member's candidacy.
     pub(super) id: u64,
     pub(super) vote: Option<Candidate>,
@@ -52,7 +40,7 @@ pub(in crate::serve) struct Record {
     /// The unused cluster that it has left.
     pub(super) dissolved: Option<u64>,
     /// The subdirectory to which the node's files are being moved.
-    pub(in crate::serve) moving_to: Option<String>,
+    pub(super) moving_to: Option<String>,
     /// Whether its cluster may have a barrier against writes that this member has raised.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_dissolving: bool,
@@ -74,7 +62,7 @@ struct Stored<T> {
 }
 
 impl Record {
-    pub(in crate::serve) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
+    pub(super) fn read(data: &Path) -> Result<Option<Record>, CommandError> {
         let path = data.join(FILE.name);
         let bytes = match FILE.read(data) {
             Err(error)
@@ -116,7 +104,7 @@ impl Record {
         Some(&self.vote.as_ref().filter(|_| !self.is_elected())?.name)
     }
 
-    pub(in crate::serve) fn is_elected(&self) -> bool {
+    pub(super) fn is_elected(&self) -> bool {
         self.vote.as_ref().is_some_and(|vote| vote.id == self.id)
     }
 
@@ -140,31 +128,67 @@ impl Record {
     }
 }
 
-/// Durably moves those of `names` that exist to the directory `to`, in order.
-pub(in crate::serve) fn move_entries(
-    from: &Path,
-    to: &Path,
-    names: &[&str],
-) -> Result<(), CommandError> {
-    let sync = |dir| fs::File::open(dir)?.sync_all();
-    let move_all = || -> io::Result<()> {
-        fs::create_dir_all(to)?;
-        for name in names.iter().filter(|name| from.join(name).exists()) {
-            fs::rename(from.join(name), to.join(name))?;
-            sync(to)?;
-            sync(from)?;
+/// A member that `--initial-cluster` or etcd's directory lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listed {
+    /// Empty if the member has never started.
+    pub(crate) name: String,
+    /// The peer URL.
+    pub(crate) address: String,
+    pub(crate) is_learner: bool,
+}
+
+/// The data from which a cluster starts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Source {
+    #[default]
+    Empty,
+    /// A restored snapshot that no cluster has written to.
+    Snapshot { revision: i64 },
+    /// The log of an etcd cluster, of which each member has its own part.
+    Etcd { cluster: u64 },
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Empty => f.write_str("no data"),
+            Source::Snapshot { revision } => write!(f, "a snapshot of revision {revision}"),
+            Source::Etcd { cluster } => write!(f, "the data of etcd cluster {cluster:x}"),
         }
-        Ok(())
-    };
-    move_all().io_context(format!(
-        "cannot move files from {} to {}",
-        from.display(),
-        to.display()
-    ))
+    }
+}
+
+/// Identifies a candidacy. A member that loses its directory or withdraws its vote gets a new `id`,
+/// which voids the votes for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Candidate {
+    pub(super) name: String,
+    pub(super) id: u64,
+}
+
+/// The committed state in a member's etcd directory or, once it runs, in that of its founder.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EtcdContents {
+    /// The names of the members, by etcd's ID.
+    pub(super) members: BTreeMap<u64, String>,
+    /// It is set once the data is verified.
+    pub(super) fingerprint: Option<Fingerprint>,
+    /// The voters whose data differs from that of a majority.
+    pub(super) diverged: Vec<u64>,
+}
+
+impl EtcdContents {
+    pub(super) fn is_unknown(&self) -> bool {
+        self.members.is_empty()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
