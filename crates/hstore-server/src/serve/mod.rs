@@ -25,6 +25,8 @@ mod fence_file;
 mod files;
 mod formation;
 mod formation_record;
+mod gate;
+mod join;
 pub(crate) mod member_marker;
 mod open_files;
 mod options;
@@ -35,6 +37,8 @@ pub(crate) mod removal;
 mod run;
 mod security;
 mod start;
+mod supervisor;
+mod waiting;
 
 use hstore_client::local::Registry;
 use hstore_runtime::Signals;
@@ -42,7 +46,7 @@ use hstore_term::CommandError;
 
 use self::run::control::ShutdownHandle;
 use self::run::shutdown;
-use self::run::supervisor::Supervisor;
+use self::supervisor::Supervisor;
 pub(crate) use directory::has_state;
 pub(crate) use formation::fence::abort as abort_takeover;
 pub(crate) use formation::{Conversion, EtcdData};

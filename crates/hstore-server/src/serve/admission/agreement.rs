@@ -17,13 +17,13 @@ use hstore_term::CommandError;
 use hstore_tls::Security;
 use tokio::sync::watch;
 
-use super::enroll::NodeCredentials;
-use super::rounds::Rounds;
-use super::waiting::WaitingListeners;
 use crate::ports::{Ports, Purpose, default_port_owner};
 use crate::reach::discover::ClusterView;
+use crate::serve::join::enroll::NodeCredentials;
 use crate::serve::progress::Progress;
 use crate::serve::run::server::register_waiting;
+use crate::serve::waiting::WaitingListeners;
+use crate::serve::waiting::rounds::Rounds;
 use crate::settings::Settings;
 
 /// The delay between rounds grows to this, as a tenth of the time spent waiting.

@@ -6,12 +6,7 @@
 //! - The start record says that a join is pending before the cluster learns of this node.
 
 mod agreement;
-pub(super) mod enroll;
-pub(super) mod founding;
 mod identity;
-pub(super) mod join;
-pub(super) mod rounds;
-pub(super) mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,15 +20,15 @@ use hstore_tls::{NodeNames, Security, TlsMode, Trust, member_name};
 
 use self::agreement::Waiter;
 use self::identity::{bootstrap_identity, unassigned_identity};
-use self::join::JoinHosts;
 use super::decision::{Decision, Join};
 use super::formation::{self, Formation};
+use super::join::{self, JoinHosts};
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
 use super::run::control::ShutdownHandle;
-use super::run::supervisor::Supervisor;
 use super::security;
 use super::security::certificates::Certificates;
+use super::supervisor::Supervisor;
 use crate::ports::Ports;
 use crate::reach::discover::ClusterView;
 use crate::settings::{Endpoint, Settings};

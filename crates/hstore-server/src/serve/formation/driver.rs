@@ -27,13 +27,13 @@ use super::state::{Peer, Source, State};
 use crate::ports::Purpose;
 use crate::reach::discover::ClusterView;
 use crate::serve::admission::Admission;
-use crate::serve::admission::enroll::describe_peer;
-use crate::serve::admission::rounds::Rounds;
-use crate::serve::admission::waiting::WaitingListeners;
 use crate::serve::directory::Directory;
+use crate::serve::join::enroll::describe_peer;
 use crate::serve::options::EtcdStart;
 use crate::serve::recover;
-use crate::serve::run::supervisor::log_peer_connection;
+use crate::serve::supervisor::log_peer_connection;
+use crate::serve::waiting::WaitingListeners;
+use crate::serve::waiting::rounds::Rounds;
 
 /// How long a member listens for members that list it before it helps to found a cluster. They need
 /// not be in its own list, and may run etcd, which dials its peers ten times a second.

@@ -23,10 +23,10 @@ use super::state::{Candidate, Cluster, EtcdLog, Listed, Peer, Source, State};
 use super::{fence, report};
 use crate::serve::files;
 use crate::serve::formation_record::Record;
+use crate::serve::gate::Cause;
+use crate::serve::gate::split::{Foreign, SplitDetector};
 use crate::serve::options::EtcdStart;
 use crate::serve::run::control::{ShutdownHandle, ShutdownMode};
-use crate::serve::run::gate::Cause;
-use crate::serve::run::split::{Foreign, SplitDetector};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 

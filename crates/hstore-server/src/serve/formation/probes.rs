@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::state::{Cluster, Listed, Peer, State};
-use crate::serve::admission::enroll::connect_peer;
+use crate::serve::join::enroll::connect_peer;
 
 /// The time between probes during an election, and at any other time.
 pub(super) const ELECTION_INTERVAL: Duration = Duration::from_millis(25);

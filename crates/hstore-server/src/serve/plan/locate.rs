@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::lan;
 use crate::reach::discover::{self, ClusterView};
 use crate::route::is_loopback;
-use crate::serve::admission::enroll::{self, NodeCredentials};
-use crate::serve::admission::join;
+use crate::serve::join;
+use crate::serve::join::enroll::{self, NodeCredentials};
 use crate::serve::progress::Progress;
 use crate::settings::Settings;
 

@@ -26,10 +26,10 @@ use hstore_tls::{JoinToken, Security};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::locate::Locator;
-use super::admission::enroll::NodeCredentials;
-use super::admission::join;
 use super::decision::Facts;
 use super::directory::Directory;
+use super::join;
+use super::join::enroll::NodeCredentials;
 use super::options::JoinOptions;
 use super::progress::Progress;
 use super::security;

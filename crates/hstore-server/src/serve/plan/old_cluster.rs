@@ -19,7 +19,7 @@ use hstore_tls::{Security, Trust};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::serve::admission::enroll::{NodeCredentials, connect_peer};
+use crate::serve::join::enroll::{NodeCredentials, connect_peer};
 use crate::serve::security;
 use crate::serve::security::certificates;
 use crate::settings::{Layer, Settings, Sources};

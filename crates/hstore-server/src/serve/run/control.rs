@@ -12,9 +12,9 @@ use hstore_proto::hstore::v1::StartResponse;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::gate::{Cause, Gate};
 use super::local_nodes;
 use crate::serve::formation::Exchange;
+use crate::serve::gate::{Cause, Gate};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownMode {

@@ -11,12 +11,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::gate::Gate;
 use super::seeds;
-use super::split::SplitDetector;
 use super::standby::StandbyConfig;
 use crate::ports::{ListenAddress, Ports, Purpose};
 use crate::serve::errors::resource_error;
+use crate::serve::gate::Gate;
+use crate::serve::gate::split::SplitDetector;
 use crate::serve::open_files::connection_threads;
 use crate::serve::security::api_config;
 use crate::serve::security::certificates::Certificates;

@@ -2,7 +2,7 @@
 
 pub(super) mod background;
 pub(super) mod control;
-pub(super) mod gate;
+pub(super) mod founding;
 pub(super) mod listeners;
 mod live_settings;
 mod local_nodes;
@@ -11,6 +11,4 @@ mod ready;
 mod seeds;
 pub(super) mod server;
 pub(super) mod shutdown;
-pub(super) mod split;
 mod standby;
-pub(super) mod supervisor;

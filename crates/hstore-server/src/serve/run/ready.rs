@@ -19,13 +19,13 @@ use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Port};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::founding;
 use super::server::RunningServer;
 use crate::ports::default_port_note;
 use crate::reach::connect::connect;
 use crate::render::{Banner, StartKind};
-use crate::serve::admission::enroll::connect_peer;
-use crate::serve::admission::founding;
-use crate::serve::admission::join;
+use crate::serve::join;
+use crate::serve::join::enroll::connect_peer;
 use crate::serve::options::ServeOptions;
 use crate::serve::progress::Progress;
 

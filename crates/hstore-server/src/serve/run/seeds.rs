@@ -11,9 +11,9 @@ use hstore_node::Node;
 use hstore_tls::Security;
 use tokio::time::{sleep, timeout};
 
-use super::gate::Cause;
-use super::split::{Foreign, SplitDetector};
-use crate::serve::admission::enroll::NodeCredentials;
+use crate::serve::gate::Cause;
+use crate::serve::gate::split::{Foreign, SplitDetector};
+use crate::serve::join::enroll::NodeCredentials;
 use crate::settings::Settings;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);

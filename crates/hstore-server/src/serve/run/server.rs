@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::listeners::Listeners;
-use crate::serve::admission::join::JoinHosts;
+use crate::serve::join::JoinHosts;
 use crate::settings::Settings;
 
 /// A running node with its listeners, threads and directory lock.

@@ -26,12 +26,12 @@ use super::live_settings;
 use super::ready::{become_ready, sync_addresses};
 use super::server::RunningServer;
 use super::standby::Standby;
-use super::supervisor::Supervisor;
 use crate::serve::errors::REJOIN_HINT;
 use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
 use crate::serve::removal;
 use crate::serve::security::certificates;
+use crate::serve::supervisor::Supervisor;
 
 /// Time allowed for the listeners to close after the node has stopped.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::server::RunningServer;
 use crate::ports::{ListenAddress, Purpose};
-use crate::serve::admission::enroll::connect_peer;
+use crate::serve::join::enroll::connect_peer;
 use crate::serve::security::certificates::Certificates;
 
 /// A member that sends nothing for three of its heartbeats is dialed again.

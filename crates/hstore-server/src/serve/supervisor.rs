@@ -143,7 +143,7 @@ impl Supervisor {
 }
 
 /// Logs the line of etcd that Bitnami's entrypoint waits for, unless it sees that of a removal.
-pub(in crate::serve) fn log_peer_connection() {
+pub(super) fn log_peer_connection() {
     tracing::info!("established TCP streaming connection with remote peer");
 }
 

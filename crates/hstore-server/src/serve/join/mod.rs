@@ -3,6 +3,8 @@
 //! Every step is idempotent, so an interrupted join is resumed by repeating all of them. Transient
 //! errors are retried; other errors abort the join.
 
+pub(super) mod enroll;
+
 use std::time::Duration;
 
 use hstore_client::AdminClient;
@@ -17,7 +19,7 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::enroll::{connect_peer, describe_peer};
+use self::enroll::{connect_peer, describe_peer};
 use crate::reach::connect::connect;
 use crate::reach::discover::{self, ClusterView};
 use crate::serve::progress::Progress;

@@ -1,5 +1,7 @@
 //! Serves the ports of a node that has no cluster yet.
 
+pub(super) mod rounds;
+
 use std::path::Path;
 use std::time::Duration;
 

@@ -15,12 +15,12 @@ use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Trust};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::join::RETRY_DELAY;
-use super::rounds::Rounds;
+use super::server::{RunningServer, register};
+use crate::serve::gate::Cause;
+use crate::serve::join::RETRY_DELAY;
 use crate::serve::progress::Progress;
-use crate::serve::run::gate::Cause;
-use crate::serve::run::server::{RunningServer, register};
 use crate::serve::security::trust_error;
+use crate::serve::waiting::rounds::Rounds;
 use crate::settings::Settings;
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(1);

@@ -126,7 +126,7 @@ impl NodeCredentials<'_> {
                 describe_peer(self.security, peer_address).await
             };
             match attempt.await {
-                Err(error) if super::join::is_transient(&error) => last_error = error,
+                Err(error) if super::is_transient(&error) => last_error = error,
                 result => return result,
             }
         }

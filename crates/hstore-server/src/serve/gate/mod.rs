@@ -1,5 +1,7 @@
 //! Decides whether a running node refuses its clients.
 
+pub(super) mod split;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

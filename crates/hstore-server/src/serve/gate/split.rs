@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hstore_core::id::ClusterId;
 use hstore_node::Node;
 
-use super::gate::{Cause, Gate};
+use super::{Cause, Gate};
 
 /// A node that should belong to this node's cluster, but does not.
 pub(crate) struct Foreign {
@@ -30,7 +30,7 @@ pub(crate) struct SplitDetector {
     pub(crate) predecessors: Vec<ClusterId>,
     found: Mutex<BTreeMap<Cause, Vec<String>>>,
     /// All of `found`, for `doctor`.
-    pub(super) published: Arc<Mutex<Vec<String>>>,
+    pub(crate) published: Arc<Mutex<Vec<String>>>,
 }
 
 impl SplitDetector {
