@@ -7,7 +7,10 @@ use super::Violation;
 use super::imports::{self, Import};
 
 /// The directories whose direct children must not import each other in a cycle.
-const ACYCLIC: &[&str] = &["crates/hstore-server/src/reach/"];
+const ACYCLIC: &[&str] = &[
+    "crates/hstore-server/src/reach/",
+    "crates/hstore-server/src/serve/",
+];
 
 pub(super) const API_DIR: &str = "crates/hstore-api/src/";
 

@@ -1,15 +1,24 @@
 //! The lifecycle of a server process: lock the data directory, bind the ports, bootstrap, resume or
 //! join, serve requests, and shut down.
 //!
+//! `start` orders the phases. No modules here import each other in a cycle.
+//!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
-//! - `directory` classifies the data directory.
-//! - `member_marker` and `removal` record in it what a later start must not overlook.
 //! - `decision` is a pure function from the resulting facts to resume, found, join, wait or form.
+//! - `admission` carries out that decision, and gives the node its identity.
 //! - `formation` elects a founder, if the node has etcd's command line and no cluster.
-//! - `admission` gives the node its identity, and makes it a member.
 //! - `run` serves the started node until it stops.
 //! - `recover` turns a survivor's directory into a new cluster, also for `--force-new-cluster`.
-//! - `security` provides the TLS configuration of these phases, and `start` orders them.
+//!
+//! The phases share these modules:
+//!
+//! - `directory` classifies the data directory, and `files` changes its entries.
+//! - `member_marker`, `fence_file`, `formation_record` and `removal` record in it what a later start
+//!   must not overlook.
+//! - `join` contacts an existing cluster, and `waiting` serves the ports until there is one.
+//! - `security` provides the TLS configuration.
+//! - `gate` and `shutdown_request` let any task refuse clients or stop the node.
+//! - `progress` and `supervisor` report to the process that started this one.
 //!
 //! Invariants:
 //! - The data directory is locked before the store is opened and until the last writing thread
@@ -36,6 +45,7 @@ pub(crate) mod recover;
 pub(crate) mod removal;
 mod run;
 mod security;
+mod shutdown_request;
 mod start;
 mod supervisor;
 mod waiting;
@@ -44,8 +54,9 @@ use hstore_client::local::Registry;
 use hstore_runtime::Signals;
 use hstore_term::CommandError;
 
-use self::run::control::ShutdownHandle;
+use self::run::control::Control;
 use self::run::shutdown;
+use self::shutdown_request::ShutdownHandle;
 use self::supervisor::Supervisor;
 pub(crate) use directory::has_state;
 pub(crate) use formation::fence::abort as abort_takeover;
@@ -62,7 +73,8 @@ pub(crate) use security::join_token;
 /// Runs a server until it shuts down.
 pub(crate) async fn run(options: ServeOptions) -> Result<ServeOutcome, CommandError> {
     let registry = Registry::for_current_user();
-    let (control, requests) = ShutdownHandle::new();
+    let (handle, requests) = ShutdownHandle::new();
+    let control = Control::new(handle);
     let progress = options.progress;
     let supervisor = Supervisor::from_env();
     let lifecycle = async {

@@ -32,7 +32,7 @@ use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
 use super::run::background::detach_terminal;
-use super::run::control::ShutdownHandle;
+use super::run::control::Control;
 use super::run::founding;
 use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register, registry_entry};
@@ -51,7 +51,7 @@ const SHARED_ARENAS_BELOW_BYTES: u64 = 1 << 30;
 pub(super) async fn start(
     options: &ServeOptions,
     registry: &Registry,
-    control: ShutdownHandle,
+    control: Control,
     supervisor: &Supervisor,
 ) -> Result<RunningServer, CommandError> {
     let started_at = Instant::now();
@@ -138,7 +138,8 @@ pub(super) async fn start(
         &record.name,
         options.etcd.as_ref(),
         &split,
-        control.clone(),
+        &control.exchange,
+        control.shutdown.clone(),
     )?;
     // Starting completes a pending replacement, which changes the node ID.
     let identity = read_identity(&data)?.unwrap_or(identity);

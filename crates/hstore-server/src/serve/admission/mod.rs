@@ -21,11 +21,12 @@ use hstore_tls::{NodeNames, Security, TlsMode, Trust, member_name};
 use self::agreement::Waiter;
 use self::identity::{bootstrap_identity, unassigned_identity};
 use super::decision::{Decision, Join};
-use super::formation::{self, Formation};
+use super::directory::Directory;
+use super::formation::{self, Formation, StartingNode};
 use super::join::{self, JoinHosts};
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
-use super::run::control::ShutdownHandle;
+use super::run::control::Control;
 use super::security;
 use super::security::certificates::Certificates;
 use super::supervisor::Supervisor;
@@ -41,7 +42,7 @@ pub(super) struct Admission<'a> {
     pub(super) security: &'a Security,
     pub(super) data: &'a Path,
     pub(super) name_is_generated: bool,
-    pub(super) control: &'a ShutdownHandle,
+    pub(super) control: &'a Control,
     pub(super) supervisor: &'a Supervisor,
 }
 
@@ -82,7 +83,7 @@ impl Admission<'_> {
                 self.resume(identity, hosts, record)?
             }
             Decision::Form(directory) => {
-                let cluster = Box::pin(Formation::run(self, directory, record)).await?;
+                let cluster = Box::pin(self.form(directory, record)).await?;
                 match (cluster, read_identity(self.data)?) {
                     (Some(cluster), own) => self.join(&cluster, own.as_ref(), record).await?,
                     (None, own) => {
@@ -172,6 +173,25 @@ impl Admission<'_> {
             certificates,
             is_new: true,
         })
+    }
+
+    /// Returns the cluster to join, or `None` if etcd's members elected this one to found it.
+    async fn form(
+        &mut self,
+        directory: &Directory,
+        record: &mut StartRecord,
+    ) -> Result<Option<ClusterView>, CommandError> {
+        let mut node = StartingNode {
+            options: self.options,
+            settings: self.settings,
+            ports: self.ports,
+            security: self.security,
+            data: self.data,
+            supervisor: self.supervisor,
+            exchange: &self.control.exchange,
+            lifecycle: Arc::new(self.control.clone()),
+        };
+        Formation::run(&mut node, directory, record).await
     }
 
     /// Returns the cluster to join, or `None` if the nodes agreed that this one founds it.

@@ -1,16 +1,17 @@
 //! Takes the steps of the election, and serves the ports meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_api::FutureRefusals;
-use hstore_api::WaitingApi;
+use hstore_api::{FutureRefusals, Lifecycle, WaitingApi};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::host_port;
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_runtime::StartRecord;
 use hstore_term::{CommandError, command_error};
+use hstore_tls::Security;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -20,20 +21,20 @@ use super::election::{self, Step};
 use super::etcd_data::removed_member;
 use super::etcd_peers::{EtcdPeers, Hash};
 use super::member::Member;
-use super::probes::{self, Probes};
+use super::probes::{self, Exchange, Probes};
 use super::recent_writes::Confirmation;
 use super::report::{self, Obstacle};
 use super::state::{Peer, Source, State};
-use crate::ports::Purpose;
+use crate::ports::{Ports, Purpose};
 use crate::reach::discover::ClusterView;
-use crate::serve::admission::Admission;
 use crate::serve::directory::Directory;
 use crate::serve::join::enroll::describe_peer;
-use crate::serve::options::EtcdStart;
+use crate::serve::options::{EtcdStart, ServeOptions};
 use crate::serve::recover;
-use crate::serve::supervisor::log_peer_connection;
+use crate::serve::supervisor::{Supervisor, log_peer_connection};
 use crate::serve::waiting::WaitingListeners;
 use crate::serve::waiting::rounds::Rounds;
+use crate::settings::Settings;
 
 /// How long a member listens for members that list it before it helps to found a cluster. They need
 /// not be in its own list, and may run etcd, which dials its peers ten times a second.
@@ -48,9 +49,22 @@ const OBSTACLE_TIME: Duration = Duration::from_secs(3);
 /// The recent writes of the voters that run etcd, or else their hashes.
 type Evidence = (Option<Confirmation>, BTreeMap<u64, Hash>);
 
+/// The parts of a starting process that a formation uses.
+pub(in crate::serve) struct StartingNode<'a> {
+    pub(in crate::serve) options: &'a ServeOptions,
+    pub(in crate::serve) settings: &'a Settings,
+    pub(in crate::serve) ports: &'a mut Ports,
+    pub(in crate::serve) security: &'a Security,
+    pub(in crate::serve) data: &'a Path,
+    pub(in crate::serve) supervisor: &'a Supervisor,
+    pub(in crate::serve) exchange: &'a Arc<Exchange>,
+    /// Passes the probes that the listeners receive to `exchange`.
+    pub(in crate::serve) lifecycle: Arc<dyn Lifecycle>,
+}
+
 /// A start with etcd's command line, in a locked directory that has no cluster yet.
 pub(in crate::serve) struct Formation<'a> {
-    node: &'a Admission<'a>,
+    node: &'a StartingNode<'a>,
     start: &'a EtcdStart,
     member: Member,
     probes: Probes,
@@ -71,7 +85,7 @@ impl Formation<'_> {
     /// Waits without a time limit. Returns the cluster to join, or `None` once this member has
     /// written the first node of a new one.
     pub(in crate::serve) async fn run(
-        node: &mut Admission<'_>,
+        node: &mut StartingNode<'_>,
         directory: &Directory,
         record: &mut StartRecord,
     ) -> Result<Option<ClusterView>, CommandError> {
@@ -86,7 +100,7 @@ impl Formation<'_> {
         if let Some(address) = member.etcd_address() {
             node.ports.peer.advertised = address;
         }
-        let (exchange, address) = (&node.control.exchange, &node.ports.peer.advertised);
+        let (exchange, address) = (node.exchange, &node.ports.peer.advertised);
         member.state.joining_address = start.is_joining.then(|| host_port(address).to_owned());
         exchange.publish(&member.state);
         let identity = watch::Sender::new(ProbeResponse {
@@ -97,7 +111,7 @@ impl Formation<'_> {
             ..ProbeResponse::default()
         });
         let api = WaitingApi::new(node.security.clone(), identity.subscribe())
-            .with_lifecycle(Arc::new(node.control.clone()));
+            .with_lifecycle(Arc::clone(&node.lifecycle));
         let etcd = member.etcd.as_ref().filter(|_| member.state.is_takeover());
         let mut this = Formation {
             node,
@@ -138,10 +152,7 @@ impl Formation<'_> {
 
     /// Returns the cluster to join, or `None` once this member is elected.
     async fn elect(&mut self) -> Result<Option<(Peer, ClusterView)>, CommandError> {
-        let (mut rounds, exchange) = (
-            Rounds::new(self.node.options.progress),
-            &self.node.control.exchange,
-        );
+        let (mut rounds, exchange) = (Rounds::new(self.node.options.progress), self.node.exchange);
         let is_takeover = self.member.state.is_takeover();
         let is_forced = self.start.forces_new_cluster && self.member.state.source != Source::Empty;
         if is_forced && !self.member.state.is_elected() {
@@ -299,13 +310,13 @@ impl Formation<'_> {
             .extend(peers.iter().map(|it| it.address.clone()));
         let mut takeover = report::waiting(own, peers, listed, &self.replaced, runs_etcd, obstacle);
         report::add_refusals(&mut takeover, self.refusals.problem());
-        self.node.control.exchange.report(Some(takeover));
+        self.node.exchange.report(Some(takeover));
     }
 
     /// Describes a link to another voter that does not work in both directions.
     fn connection_failure(&self, peers: &[Peer]) -> Option<String> {
         let voters = || self.member.record.listed.iter().filter(|it| !it.is_learner);
-        let is_dialed_by_etcd = self.node.control.exchange.running_etcd().is_some();
+        let is_dialed_by_etcd = self.node.exchange.running_etcd().is_some();
         voters().find_map(|other| {
             let (name, address) = (&other.name, &other.address);
             let is_dialed = match peers.iter().find(|peer| peer.address == *address) {

@@ -30,7 +30,7 @@ use std::path::Path;
 use hstore_term::CommandError;
 
 pub(crate) use self::conversion::Conversion;
-pub(super) use self::driver::Formation;
+pub(super) use self::driver::{Formation, StartingNode};
 pub(crate) use self::etcd_data::EtcdData;
 pub(crate) use self::probes::Exchange;
 use super::formation_record::Record;

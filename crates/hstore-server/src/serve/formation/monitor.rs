@@ -18,7 +18,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::dissolution::{self, Barrier, Step};
-use super::probes::{ELECTION_INTERVAL, INTERVAL, PROBE_TIMEOUT, Probes};
+use super::probes::{ELECTION_INTERVAL, Exchange, INTERVAL, PROBE_TIMEOUT, Probes};
 use super::state::{Candidate, Cluster, EtcdLog, Listed, Peer, Source, State};
 use super::{fence, report};
 use crate::serve::files;
@@ -26,7 +26,7 @@ use crate::serve::formation_record::Record;
 use crate::serve::gate::Cause;
 use crate::serve::gate::split::{Foreign, SplitDetector};
 use crate::serve::options::EtcdStart;
-use crate::serve::run::control::{ShutdownHandle, ShutdownMode};
+use crate::serve::shutdown_request::{ShutdownHandle, ShutdownMode};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,8 @@ pub(crate) struct Monitor {
     /// When the members that list this node have had the time to find it.
     settled_at: Instant,
     split: Arc<SplitDetector>,
-    control: ShutdownHandle,
+    exchange: Arc<Exchange>,
+    shutdown: ShutdownHandle,
 }
 
 impl Monitor {
@@ -54,7 +55,8 @@ impl Monitor {
         name: &str,
         etcd: Option<&EtcdStart>,
         split: &Arc<SplitDetector>,
-        control: ShutdownHandle,
+        exchange: &Arc<Exchange>,
+        shutdown: ShutdownHandle,
     ) -> Result<Option<Monitor>, CommandError> {
         let stored = Record::read(data)?;
         let is_stored = stored.is_some();
@@ -84,7 +86,8 @@ impl Monitor {
             has_initial_segments: data.join(files::SEGMENTS).exists(),
             settled_at: Instant::now() + 2 * PROBE_TIMEOUT,
             split: Arc::clone(split),
-            control,
+            exchange: Arc::clone(exchange),
+            shutdown,
         };
         monitor.publish();
         Ok(Some(monitor))
@@ -105,7 +108,7 @@ impl Monitor {
             drop(state.wait_for(has_addresses).await);
         }
         let own_url = with_scheme(&own_address, security.uses_tls(Port::Peer));
-        let mut probes = Probes::new(Arc::clone(&self.control.exchange), security, &own_address);
+        let mut probes = Probes::new(Arc::clone(&self.exchange), security, &own_address);
         while self.record.moving_to.is_none() {
             let own = self.publish();
             let peers = probes.peers(&self.members(&own_url));
@@ -126,7 +129,7 @@ impl Monitor {
             )
             .await;
         }
-        self.control.request(ShutdownMode::Restart);
+        self.shutdown.request(ShutdownMode::Restart);
     }
 
     fn publish(&self) -> State {
@@ -168,7 +171,7 @@ impl Monitor {
             dissolved: self.record.dissolved,
             ..State::default()
         };
-        self.control.exchange.publish(&state);
+        self.exchange.publish(&state);
         state
     }
 
@@ -285,7 +288,7 @@ impl Monitor {
         if own.is_ready && std::mem::take(&mut self.has_initial_segments) {
             block_in_place(|| files::remove(&self.data, files::SEGMENTS))?;
         }
-        let exchange = &self.control.exchange;
+        let exchange = &self.exchange;
         if own.is_takeover() && own.is_ready {
             exchange.report(report::running(own, &cluster, &peers, &self.unstarted()));
         } else if own.is_takeover()

@@ -1,7 +1,4 @@
-//! Shutdown requests, sent from API handlers to the main task over a bounded channel.
-//!
-//! The first request determines the outcome. A later, more forceful request can speed up the
-//! shutdown but never cancels it.
+//! Connects the API's management requests to the parts of the process that carry them out.
 
 use std::sync::Arc;
 
@@ -9,60 +6,34 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_proto::hstore::v1::StartResponse;
-use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::local_nodes;
 use crate::serve::formation::Exchange;
 use crate::serve::gate::{Cause, Gate};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShutdownMode {
-    /// Exit immediately, like `SIGKILL`.
-    Kill,
-    /// Stop gracefully, then start again with the recorded settings.
-    Restart,
-    /// Like `Stop`, but the process then waits for another request.
-    Standby,
-    /// Reject new requests, transfer leadership, drain, sync and exit.
-    Stop,
-    /// Like `Stop`, but without time to drain.
-    StopNow,
-}
-
-const CHANNEL_CAPACITY: usize = 8;
+use crate::serve::shutdown_request::{ShutdownHandle, ShutdownMode};
 
 #[derive(Clone, Debug)]
-pub(crate) struct ShutdownHandle {
-    sender: mpsc::Sender<ShutdownMode>,
+pub(crate) struct Control {
+    pub(crate) shutdown: ShutdownHandle,
     /// Answers the peers that are forming a cluster.
     pub(crate) exchange: Arc<Exchange>,
     pub(crate) gate: Arc<Gate>,
 }
 
-impl ShutdownHandle {
-    pub(crate) fn new() -> (ShutdownHandle, mpsc::Receiver<ShutdownMode>) {
-        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-        (
-            ShutdownHandle {
-                sender,
-                exchange: Arc::default(),
-                gate: Arc::default(),
-            },
-            receiver,
-        )
-    }
-
-    /// Requests a shutdown without waiting for it.
-    pub(crate) fn request(&self, mode: ShutdownMode) {
-        // If the channel is full or closed, a shutdown is already under way.
-        let _dropped = self.sender.try_send(mode);
+impl Control {
+    pub(crate) fn new(shutdown: ShutdownHandle) -> Control {
+        Control {
+            shutdown,
+            exchange: Arc::default(),
+            gate: Arc::default(),
+        }
     }
 }
 
-impl hstore_api::Lifecycle for ShutdownHandle {
+impl hstore_api::Lifecycle for Control {
     fn stop(&self, graceful: bool) {
-        self.request(if graceful {
+        self.shutdown.request(if graceful {
             ShutdownMode::Stop
         } else {
             ShutdownMode::StopNow
@@ -70,15 +41,15 @@ impl hstore_api::Lifecycle for ShutdownHandle {
     }
 
     fn kill(&self) {
-        self.request(ShutdownMode::Kill);
+        self.shutdown.request(ShutdownMode::Kill);
     }
 
     fn restart(&self) {
-        self.request(ShutdownMode::Restart);
+        self.shutdown.request(ShutdownMode::Restart);
     }
 
     fn standby(&self) -> bool {
-        self.request(ShutdownMode::Standby);
+        self.shutdown.request(ShutdownMode::Standby);
         true
     }
 

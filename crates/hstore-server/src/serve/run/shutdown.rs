@@ -21,7 +21,6 @@ use hstore_term::{CommandError, Exit, output};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::control::ShutdownMode;
 use super::live_settings;
 use super::ready::{become_ready, sync_addresses};
 use super::server::RunningServer;
@@ -31,6 +30,7 @@ use crate::serve::options::{ServeOptions, ServeOutcome};
 use crate::serve::progress::Progress;
 use crate::serve::removal;
 use crate::serve::security::certificates;
+use crate::serve::shutdown_request::ShutdownMode;
 use crate::serve::supervisor::Supervisor;
 
 /// Time allowed for the listeners to close after the node has stopped.
