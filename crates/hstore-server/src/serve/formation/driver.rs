@@ -207,7 +207,7 @@ impl Formation<'_> {
             if reason.is_some() {
                 self.report(&peers, reason.clone());
                 let own = &self.member.state;
-                if rounds.is_slow() || is_takeover && own.is_ready && own.etcd.last.is_none() {
+                if rounds.is_slow() || is_takeover && own.is_ready && !own.etcd.is_fenced() {
                     self.serve_clients().await?;
                 }
             }
@@ -281,7 +281,7 @@ impl Formation<'_> {
     async fn compare(&mut self, known: &BTreeMap<u64, Hash>) {
         let Member { etcd, state, .. } = &mut self.member;
         if let Some(own) = etcd.as_ref().and_then(|it| it.checksums.as_ref())
-            && state.etcd.last.is_none()
+            && !state.etcd.is_fenced()
         {
             self.etcd_peers.compare(own, known, &mut state.etcd).await;
         }

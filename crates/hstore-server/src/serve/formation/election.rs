@@ -123,7 +123,7 @@ fn is_awaited(own: &State, cluster: &Cluster) -> bool {
         .address
         .as_ref()
         .zip(cluster.awaited_addresses.as_ref());
-    own.etcd.last.is_some() || addresses.is_none_or(|(own, awaited)| awaited.contains(own))
+    own.etcd.is_fenced() || addresses.is_none_or(|(own, awaited)| awaited.contains(own))
 }
 
 fn existing_cluster<'a>(own: &State, peers: &'a [Peer]) -> Option<Step<'a>> {
@@ -252,7 +252,7 @@ fn pending_vote(own: &State, peers: &[Peer]) -> Option<Step<'static>> {
 }
 
 fn elect(own: &State, peers: &[Peer]) -> Step<'static> {
-    if own.is_takeover() && own.etcd.last.is_none() {
+    if own.is_takeover() && !own.etcd.is_fenced() {
         return fence_obstacle(own, peers).map_or(Step::Fence, Step::Wait);
     }
     let has_data = |state: &State| state.source != Source::Empty;
@@ -302,7 +302,7 @@ fn fence_obstacle(own: &State, peers: &[Peer]) -> Option<String> {
     // A fenced member has passed this check, and release 0.2.0 fences without it.
     let is_decided = logs
         .iter()
-        .any(|it| it.last.is_some() || it.compared.is_none());
+        .any(|it| it.is_fenced() || it.compared.is_none());
     agreement.doubt(&logs).filter(|_| !is_decided)
 }
 

@@ -46,7 +46,7 @@ pub(super) fn waiting(
     let (problem, back) = (difference.or(conflict), way_back(own));
     let phase = match spare {
         _ if !own.is_ready => TakeoverPhase::Verifying,
-        _ if own.etcd.last.is_some() && (missing == 0 || has_founder) => TakeoverPhase::Converting,
+        _ if own.etcd.is_fenced() && (missing == 0 || has_founder) => TakeoverPhase::Converting,
         Some(_) => TakeoverPhase::Forwarding,
         None => TakeoverPhase::Paused,
     };
@@ -111,9 +111,10 @@ impl Obstacle {
 }
 
 fn way_back(own: &State) -> &'static str {
-    match own.etcd.last {
-        None => "start etcd on this member again",
-        Some(_) => "stop this member and return it to etcd with hstore-server migrate --abort",
+    if own.etcd.is_fenced() {
+        "stop this member and return it to etcd with hstore-server migrate --abort"
+    } else {
+        "start etcd on this member again"
     }
 }
 

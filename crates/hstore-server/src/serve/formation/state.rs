@@ -35,6 +35,12 @@ pub(super) struct EtcdLog {
 }
 
 impl EtcdLog {
+    /// Returns whether etcd can no longer start on this member, so that its log is final. A
+    /// restored directory has no log to report, and never counts as fenced.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.last.is_some()
+    }
+
     pub(super) fn name(&self, member: u64) -> &str {
         self.data
             .members

@@ -243,9 +243,7 @@ impl World {
             vote: state.vote.clone(),
             ..Record::default()
         };
-        if state.etcd.last.is_some()
-            && state.cluster.is_none()
-            && record.supported_founder().is_none()
+        if state.etcd.is_fenced() && state.cluster.is_none() && record.supported_founder().is_none()
         {
             (state.vote, state.etcd.last, *runs_hstore) = (None, None, false);
             self.taken.insert("abort");
@@ -405,7 +403,7 @@ fn minority_elects_no_founder() {
             world
                 .hosts
                 .iter()
-                .all(|it| !it.state.is_elected() && it.state.etcd.last.is_none())
+                .all(|it| !it.state.is_elected() && !it.state.etcd.is_fenced())
         );
     }
 }
