@@ -16,6 +16,8 @@ pub mod output;
 pub mod phrase;
 pub mod progress;
 pub mod prompt;
+#[doc(hidden)]
+pub mod sink;
 mod table;
 pub mod text;
 #[doc(hidden)]

@@ -6,12 +6,12 @@
 //! - Only `print_raw` and `eprint_styled` pass control characters other than line breaks and tabs.
 
 use std::fmt;
-use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hstore_proto::hstore::v1::Role;
 
 use crate::escape;
+use crate::sink::{write_stderr, write_stdout};
 
 static IS_LOGGED: AtomicBool = AtomicBool::new(false);
 
@@ -27,7 +27,7 @@ pub fn is_logged() -> bool {
 
 /// Prints a line to stdout.
 pub fn print_line(line: impl fmt::Display) {
-    let _closed = writeln!(io::stdout().lock(), "{}", escape::lines(&line.to_string()));
+    write_stdout(format!("{}\n", escape::lines(&line.to_string())).as_bytes());
 }
 
 /// Prints a line to stderr.
@@ -47,18 +47,17 @@ fn eprint_or_log(line: &str) {
 
 /// Prints a line with colors to stderr. The caller escapes the text in it.
 pub fn eprint_styled(line: &str) {
-    let _closed = writeln!(io::stderr().lock(), "{line}");
+    write_stderr(format!("{line}\n").as_bytes());
 }
 
 /// Prints text to stderr, without a line break.
 pub fn eprint_text(text: impl fmt::Display) {
-    let _closed = write!(io::stderr().lock(), "{}", escape::lines(&text.to_string()));
+    write_stderr(escape::lines(&text.to_string()).as_bytes());
 }
 
 /// Writes bytes to stdout and flushes it.
 pub fn print_raw(bytes: &[u8]) {
-    let mut stdout = io::stdout().lock();
-    let _closed = stdout.write_all(bytes).and_then(|()| stdout.flush());
+    write_stdout(bytes);
 }
 
 /// Returns whether to use color on a stream, honoring `NO_COLOR`.

@@ -1,10 +1,12 @@
-//! Confirmation and password prompts.
+//! Confirmation and password prompts. Each follows the lines that are queued for the terminal.
 
 use std::io::{self, BufRead, IsTerminal as _, Write as _};
 
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
+
+use crate::sink;
 
 /// Returns whether stdin and stderr are both terminals.
 pub fn is_interactive() -> bool {
@@ -13,6 +15,7 @@ pub fn is_interactive() -> bool {
 
 /// Prompts for yes or no, defaulting to no.
 pub fn confirm(question: &str) -> bool {
+    sink::flush();
     let mut stderr = io::stderr().lock();
     if write!(stderr, "{question} [y/N] ")
         .and_then(|()| stderr.flush())
@@ -39,6 +42,7 @@ pub struct EchoGuard {
 impl EchoGuard {
     /// Disables echo and prints `prompt`.
     pub fn new(prompt: &str) -> io::Result<EchoGuard> {
+        sink::flush();
         let stdin = io::stdin();
         let original = tcgetattr(&stdin)?;
         let mut modes = original.clone();
