@@ -7,10 +7,11 @@
 //! - A panic after the node has failed is attributed to that failure, because sled panics when
 //!   dropped on a failing disk. The process exits immediately with the original error.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::sync::{Mutex, PoisonError};
 use std::{panic, process};
 
-use hstore_term::CommandError;
+use hstore_term::{CommandError, output, sink};
 
 /// The name of the thread whose panics are recoverable.
 const ENGINE_OPEN: &str = "engine-open";
@@ -52,20 +53,45 @@ pub fn abort_on_panic() {
             }
             PanicKind::Secondary(FatalReport { error, json, log }) => {
                 tracing::warn!(%info, "a thread panicked after the node had failed");
+                queue_last_lines();
                 if log {
                     tracing::error!(code = %error.code, "{error}");
                 } else {
                     error.print(json);
                 }
+                sink::flush();
                 process::exit(i32::from(error.exit as u8));
             }
             PanicKind::Fatal => {
                 tracing::error!(%info, "invariant violated; aborting");
-                default_hook(info);
+                if queue_last_lines() {
+                    print_panic(thread.name(), info);
+                } else {
+                    default_hook(info);
+                }
+                sink::flush();
                 process::abort();
             }
         }
     }));
+}
+
+/// Keeps a stalled stderr from preventing the exit, also if the shell has been writing to it
+/// directly. Returns whether stderr is queued.
+fn queue_last_lines() -> bool {
+    sink::is_in_use() && sink::queue_streams(None).is_ok()
+}
+
+/// Replaces the default hook, which bypasses the queue.
+fn print_panic(thread: Option<&str>, info: &panic::PanicHookInfo<'_>) {
+    let mut text = format!("thread '{}' {info}\n", thread.unwrap_or("<unnamed>"));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        text += &backtrace.to_string();
+    } else {
+        text += "note: set RUST_BACKTRACE=1 for a backtrace\n";
+    }
+    output::eprint_text(text);
 }
 
 /// Registers a callback that returns the error that stopped the node, if any.
@@ -92,7 +118,13 @@ fn classify(thread: Option<&str>, failure: impl FnOnce() -> Option<FatalReport>)
 
 #[cfg(test)]
 mod tests {
+    use std::io::{self, Read as _};
+    use std::os::unix::process::ExitStatusExt as _;
+    use std::time::{Duration, Instant};
+
     use hstore_core::error::ErrorCode;
+    use hstore_telemetry::logging::{self, LogFormat};
+    use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
     use super::*;
 
@@ -120,6 +152,53 @@ mod tests {
         ];
         for (thread, failure, expected) in cases {
             assert_eq!(classify(thread, || failure), expected, "{thread:?}");
+        }
+    }
+
+    /// The test runs itself in a child process, which logs more than a pipe holds and then panics.
+    #[test]
+    fn panic_aborts_with_a_stalled_log_and_is_the_last_entry_of_a_working_one() {
+        const IS_CHILD: &str = "HSTORE_TEST_PANICS";
+        if std::env::var_os(IS_CHILD).is_some() {
+            let no_core_file = Rlimit {
+                current: Some(0),
+                maximum: Some(0),
+            };
+            setrlimit(Resource::Core, no_core_file).unwrap();
+            logging::start_queued("info", Some(LogFormat::Text), None);
+            abort_on_panic();
+            for number in 0..3000 {
+                tracing::error!(number, "filler");
+            }
+            panic!("the cause");
+        }
+        for is_read in [true, false] {
+            let (mut reader, writer) = io::pipe().unwrap();
+            let mut child = process::Command::new(std::env::current_exe().unwrap())
+                .args(["--nocapture", "panic_aborts_with_a_stalled_log"])
+                .env_clear()
+                .env(IS_CHILD, "1")
+                .stdout(process::Stdio::null())
+                .stderr(writer)
+                .spawn()
+                .unwrap();
+            let mut log = String::new();
+            let status = std::thread::scope(|scope| {
+                if is_read {
+                    scope.spawn(|| reader.read_to_string(&mut log).unwrap());
+                }
+                let deadline = Instant::now() + Duration::from_secs(30);
+                while child.try_wait().unwrap().is_none() && Instant::now() < deadline {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                child.kill().unwrap();
+                child.wait().unwrap()
+            });
+            assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{is_read}");
+            if is_read {
+                assert_eq!(log.matches("filler").count(), 3000);
+                assert_eq!(log.lines().nth_back(1), Some("the cause"));
+            }
         }
     }
 

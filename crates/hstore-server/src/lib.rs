@@ -24,7 +24,7 @@ mod settings;
 use std::process::ExitCode;
 
 use hstore_core::error::ErrorCode;
-use hstore_term::{CommandError, Exit, command_error, output};
+use hstore_term::{CommandError, Exit, command_error, output, sink};
 
 use args::{Cli, CliCommand};
 use commands::etcd_mode;
@@ -35,6 +35,12 @@ const _: () = assert!(!hstore_core::injected_bugs::BUILT_IN);
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
+    let exit = run();
+    sink::flush();
+    exit
+}
+
+fn run() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     if etcd_mode::is_requested(&arguments) {
         let result = etcd_mode::run(&arguments).inspect_err(|err| err.print(false));
@@ -44,11 +50,19 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return ExitCode::from(report_parse_error(&error) as u8),
     };
+    let launch = match &cli.command {
+        CliCommand::Start(launch) => Some(launch),
+        CliCommand::Join(join) => Some(&join.launch),
+        _ => None,
+    };
+    // A node writes before its log starts, and a restarted one may inherit a full pipe.
+    if launch.is_some_and(|it| !it.detach && !it.background && !it.shell) {
+        let _reported_when_the_log_starts = sink::queue_streams(None);
+    }
     etcd_mode::warn_about_variables(&cli.command);
     let json = cli.output.is_json();
     // A background process reports errors through its pipe, and its stderr is the log file.
-    let print_errors = !matches!(&cli.command, CliCommand::Start(launch) if launch.background)
-        && !matches!(&cli.command, CliCommand::Join(join) if join.launch.background);
+    let print_errors = !launch.is_some_and(|it| it.background);
     let exit = match execute(commands::run(cli)) {
         Ok(exit) => exit,
         Err(err) => {

@@ -2,7 +2,7 @@
 
 use hstore_demo::DemoOptions;
 use hstore_runtime::data_dir::StartMode;
-use hstore_term::{CommandError, Exit};
+use hstore_term::{CommandError, Exit, sink};
 
 use crate::args::Output;
 use crate::args::demo::{Demo, DemoNode, DemoReaper};
@@ -40,7 +40,10 @@ pub(super) async fn run_node(node: DemoNode) -> Result<Exit, CommandError> {
     };
     match serve::run(options).await? {
         ServeOutcome::Stopped => Ok(Exit::Ok),
-        ServeOutcome::Restart { .. } => Err(hstore_demo::node::reexec()),
+        ServeOutcome::Restart { .. } => {
+            sink::flush();
+            Err(hstore_demo::node::reexec())
+        }
     }
 }
 

@@ -52,10 +52,11 @@ pub(crate) fn run(arguments: &[OsString]) -> Result<Exit, CommandError> {
             Invocation::Help => return Ok(print(hstore_etcd_flags::help().trim_end())),
             Invocation::Version => return Ok(print(&hstore_etcd_flags::version())),
         };
+    let _reported_when_the_log_starts = hstore_term::sink::queue_streams(None);
     run_node(&mut options).inspect_err(|_error| {
         // An invalid option is reported before the settings of the log are known.
         if !options.logs_text() && std::env::var_os("HSTORE_LOG_FORMAT").is_none() {
-            logging::start_like_etcd("error", None);
+            logging::start_queued("error", None, None);
         }
     })
 }

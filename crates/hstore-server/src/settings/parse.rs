@@ -225,10 +225,7 @@ impl Settings {
 
     /// Starts the log, unless it has been started.
     pub(crate) fn start_log(&self, file: Option<LogFile>) {
-        match self.log_format {
-            Some(format) => logging::start(&self.log_level, format, file),
-            None => logging::start_like_etcd(&self.log_level, file),
-        }
+        logging::start_queued(&self.log_level, self.log_format, file);
     }
 
     fn check_conflicts(&self, problems: &mut Vec<Problem>) {

@@ -20,7 +20,7 @@ const ROTATED_FILES: u32 = 3;
 pub struct LogFile {
     directory: PathBuf,
     file: File,
-    captures_stderr: bool,
+    pub(super) captures_stderr: bool,
 }
 
 impl LogFile {

@@ -1,15 +1,19 @@
 //! Configures the log format and destination: stderr, or a file if the node does not own the
 //! terminal. Data is never written to the log.
+//!
+//! Invariant: a server's log is queued, so its destination can neither block nor end the node.
 
 mod etcd;
 mod file;
 mod filter;
+mod notice;
 mod recent;
 
 use std::io::{self, IsTerminal as _};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use hstore_term::output;
+use hstore_term::sink::{self, Sink};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -40,32 +44,86 @@ pub fn is_filter(text: &str) -> bool {
 
 /// Initializes logging to `file`, or to stderr if there is none. Later calls have no effect.
 pub fn start(configured: &str, format: LogFormat, file: Option<LogFile>) {
-    start_as(configured, Some(format), file);
+    start_as(configured, Some(format), file, direct_writer);
 }
 
 /// Like [`start`], with etcd's JSON format. Messages for the terminal become log events too.
 pub fn start_like_etcd(configured: &str, file: Option<LogFile>) {
-    start_as(configured, None, file);
+    start_as(configured, None, file, direct_writer);
 }
 
-fn start_as(configured: &str, own_format: Option<LogFormat>, file: Option<LogFile>) {
+/// Like [`start`], or [`start_like_etcd`] without a `format`, but no event waits for the
+/// destination. The process must call [`sink::flush`] before it ends.
+#[doc(hidden)]
+pub fn start_queued(configured: &str, format: Option<LogFormat>, file: Option<LogFile>) {
+    start_as(configured, format, file, queued_writer);
+}
+
+/// Returns the number of lines that the queued log has dropped.
+#[doc(hidden)]
+pub fn dropped_lines() -> u64 {
+    SINK.get().map_or(0, |sink| sink.dropped())
+}
+
+/// The destination of the queued log.
+static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
+
+type NewWriter = fn(Option<LogFormat>, Option<LogFile>) -> BoxMakeWriter;
+
+fn direct_writer(_format: Option<LogFormat>, file: Option<LogFile>) -> BoxMakeWriter {
+    match file {
+        Some(file) => BoxMakeWriter::new(Mutex::new(file)),
+        None => BoxMakeWriter::new(io::stderr),
+    }
+}
+
+fn queued_writer(format: Option<LogFormat>, file: Option<LogFile>) -> BoxMakeWriter {
+    let started = match file {
+        None => sink::queue_streams(None),
+        Some(file) if file.captures_stderr => Sink::start(file).inspect(|sink| {
+            // If this fails, stdout and stderr are still written directly.
+            let _no_thread = sink::queue_streams(Some(Arc::clone(sink)));
+        }),
+        // The shell keeps the streams, because its output must be neither delayed nor dropped.
+        Some(file) => Sink::start(file),
+    };
+    match started {
+        Ok(sink) => {
+            sink.set_notice(notice::in_format(format));
+            BoxMakeWriter::new(Arc::clone(SINK.get_or_init(|| sink)))
+        }
+        Err(error) => {
+            output::eprint_line(format_args!(
+                "warning: cannot start the log's thread: {error}"
+            ));
+            direct_writer(format, None)
+        }
+    }
+}
+
+fn start_as(
+    configured: &str,
+    own_format: Option<LogFormat>,
+    file: Option<LogFile>,
+    new_writer: NewWriter,
+) {
     if SET_LEVEL.get().is_some() {
         return;
     }
-    if own_format.is_none() && file.is_none() {
+    let is_stderr = file.is_none();
+    let writer = new_writer(own_format, file);
+    if own_format.is_none() && is_stderr {
         output::redirect_to_log();
     }
     let is_valid = is_filter(configured);
     let level = if is_valid { configured } else { "info" }.to_owned();
     let filter = filter::parse(&level).expect("the level was validated");
-    let ansi = file.is_none() && output::color_enabled(io::stderr().is_terminal());
-    let writer = match file {
-        Some(file) => BoxMakeWriter::new(Mutex::new(file)),
-        None => BoxMakeWriter::new(io::stderr),
-    };
+    let ansi = is_stderr && output::color_enabled(io::stderr().is_terminal());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
+        // The library would report a failed write with `eprintln!`, which panics on a closed pipe.
+        .log_internal_errors(false)
         .with_ansi(ansi);
     let started = match own_format {
         None => {

@@ -63,6 +63,7 @@ mod lifecycle;
 mod local;
 mod local_discovery;
 mod locks;
+mod log_sinks;
 mod logs;
 mod management;
 mod manual;

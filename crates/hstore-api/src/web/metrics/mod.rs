@@ -21,6 +21,7 @@ mod user_limits;
 
 use hstore_doctor::Takeover;
 use hstore_node::Node;
+use hstore_telemetry::logging;
 use hstore_telemetry::otlp::{DROPPED, EXPORTED};
 use hstore_tls::Security;
 use hyper::Response;
@@ -52,6 +53,11 @@ pub(super) fn metrics(
     user_limits::write(&mut text);
     node::write_peers(&node.round_trips(), &mut text);
     node::write_disk(&mut text);
+    text.counter(
+        "hstore_logging_lines_dropped_total",
+        "Log lines that their destination did not accept.",
+        logging::dropped_lines(),
+    );
     text.counter(
         "hstore_trace_spans_exported_total",
         "Spans accepted by the collector.",

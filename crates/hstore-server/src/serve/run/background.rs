@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hstore_core::error::ErrorCode;
-use hstore_term::{CommandError, command_error};
+use hstore_term::{CommandError, command_error, sink};
 use hstore_tls::JoinToken;
 
 use crate::reach::admin_credentials;
@@ -106,6 +106,7 @@ pub(crate) fn reexec(data: &Path, background: bool, shell: bool, json: bool) -> 
     if json {
         command.args(["--output", "json"]);
     }
+    sink::flush();
     let error = command.exec();
     command_error!(Internal, "the node stopped but failed to restart: {error}")
 }

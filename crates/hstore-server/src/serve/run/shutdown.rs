@@ -17,7 +17,7 @@ use hstore_core::error::ErrorCode;
 use hstore_node::{Halt, StopReason};
 use hstore_runtime::{FatalReport, Signals, kill_self, set_failure_source};
 use hstore_storage::os::DirectoryLock;
-use hstore_term::{CommandError, Exit, output};
+use hstore_term::{CommandError, Exit, output, sink};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -80,6 +80,10 @@ pub(crate) async fn wait(
     ))
     .await;
     let progress = options.progress;
+    if options.shell && !matches!(cause, StopCause::Requested(ShutdownMode::Standby)) {
+        // The shell has written its last output, and a stalled terminal must not prevent the exit.
+        let _no_thread = sink::queue_streams(None);
+    }
     if options.shell && !matches!(cause, StopCause::ShellExited) {
         // The shell prompt is still displayed, so start a new line.
         let action = match cause {
@@ -376,7 +380,10 @@ pub(crate) fn failure(name: &str, reason: &StopReason) -> Option<CommandError> {
 async fn wait_for_forced_stop(requests: &mut mpsc::Receiver<ShutdownMode>, signals: &mut Signals) {
     loop {
         tokio::select! {
-            _name = signals.next() => std::process::exit(i32::from(Exit::Interrupted as u8)),
+            _name = signals.next() => {
+                sink::flush();
+                std::process::exit(i32::from(Exit::Interrupted as u8));
+            }
             Some(mode) = requests.recv() => match mode {
                 ShutdownMode::Kill => kill_self(),
                 ShutdownMode::StopNow => return,
