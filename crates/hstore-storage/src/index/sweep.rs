@@ -51,7 +51,12 @@ impl Index {
                     records_left -= dropped;
                     keys_left -= 1;
                     // A key that exhausts the limit may have more dead records.
-                    index += usize::from(leaf.keys().len() == len && records_left > 0);
+                    let is_finished = records_left > 0;
+                    // Removing a key moves the next one to its index.
+                    let is_removed = leaf.keys().len() != len;
+                    if is_finished && !is_removed {
+                        index += 1;
+                    }
                 }
             });
             match next {
