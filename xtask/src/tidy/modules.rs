@@ -8,6 +8,7 @@ use super::imports::{self, Import};
 
 /// The directories whose direct children must not import each other in a cycle.
 const ACYCLIC: &[&str] = &[
+    "crates/hstore-node/src/raft/",
     "crates/hstore-server/src/reach/",
     "crates/hstore-server/src/serve/",
 ];
