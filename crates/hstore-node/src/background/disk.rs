@@ -20,8 +20,6 @@ pub(crate) async fn run(consensus: Consensus, transfers: Transfers) {
         }
         let was_unhealthy = disk.is_unhealthy();
         consensus.sample_disk();
-        // If the log output is on the hung disk, this blocks the node. The followers then replace
-        // it like any silent leader.
         match (was_unhealthy, disk.problem()) {
             (false, Some(problem)) => tracing::warn!("{problem}; check the device"),
             (true, None) => tracing::info!("the disk is healthy again"),
