@@ -560,7 +560,7 @@ fn loopback_address_matters_only_across_hosts() {
 fn nodes_in_contact_are_reported_if_they_make_no_progress() {
     let link = progress::link_problem("n1", "large packets are lost");
     let findings = check("problem link_faulty n3,n1", |it| {
-        it.status().problems = vec![link]
+        it.status().problems = vec![link];
     });
     assert_eq!(
         findings[0].message,
@@ -568,7 +568,7 @@ fn nodes_in_contact_are_reported_if_they_make_no_progress() {
     );
     let stall = progress::stall_problem(&["n1".to_owned(), "n2".to_owned()]);
     check("outage commit_stalled n3", |it| {
-        it.status().problems = vec![stall]
+        it.status().problems = vec![stall];
     });
     let fail_health = |it: &mut Facts| it.nodes[2].health_failure = Some("RANGE ERROR".to_owned());
     check("problem unhealthy n3", fail_health);

@@ -83,7 +83,7 @@ impl JoinPacing {
             self.queue.throttle.grant(grant);
             match (was_pacing, grant) {
                 (false, Some(_)) => {
-                    tracing::info!("pacing writes until a new member has caught up")
+                    tracing::info!("pacing writes until a new member has caught up");
                 }
                 (true, None) => tracing::info!("writes are no longer paced"),
                 _ => {}

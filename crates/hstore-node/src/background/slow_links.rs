@@ -16,14 +16,14 @@ use crate::sync::Mutex;
 /// A member must be behind at both ends of a period, so that a short burst is not reported.
 const PERIOD: Duration = Duration::from_secs(10);
 
-pub(crate) struct SlowLinks {
+pub(crate) struct SlowLinkCheck {
     pub(crate) consensus: Consensus,
     pub(crate) monitor: Monitor,
     pub(crate) rpc: RpcClient,
     pub(crate) slow_links: Arc<Mutex<Vec<SlowLink>>>,
 }
 
-impl SlowLinks {
+impl SlowLinkCheck {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         loop {

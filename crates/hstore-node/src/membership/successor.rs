@@ -228,7 +228,7 @@ mod tests {
             view.links
                 .extend([1, 3].map(|id| (NodeId(id), [NodeId(2)].into())));
         };
-        let without_third: Change = |view| drop(view.candidates.remove(&NodeId(3)));
+        let without_third: Change = |view| view.candidates.retain(|id, _| *id != NodeId(3));
         let stable = BTreeSet::from([NodeId(3)]);
         let cases: [(Reason, Change, Option<u64>); 18] = [
             (Operator(Some(NodeId(2))), |_| {}, Some(2)),

@@ -78,7 +78,7 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
                 shared
                     .snapshot_inbox
                     .serve(from, &shared.consensus, duplex)
-                    .await
+                    .await;
             }
         }
     };

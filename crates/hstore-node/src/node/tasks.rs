@@ -19,7 +19,7 @@ use crate::background::preferred_leader::PreferredLeader;
 use crate::background::probe::Probes;
 use crate::background::quota::Quota;
 use crate::background::reconciler::{Reconciler, ReconcilerParts};
-use crate::background::slow_links::SlowLinks;
+use crate::background::slow_links::SlowLinkCheck;
 use crate::background::stall::StallCheck;
 use crate::background::storage::StoreMaintenance;
 use crate::background::topology::TopologyPublisher;
@@ -167,7 +167,7 @@ fn spawn_health(shared: &Shared) {
     tasks.spawn_critical("catch-up", catch_up.run());
     let links = task!(shared => LinkCheck(consensus, monitor, rpc));
     tasks.spawn_critical("link check", links.run());
-    let slow_links = task!(shared => SlowLinks(consensus, monitor, rpc, slow_links));
+    let slow_links = task!(shared => SlowLinkCheck(consensus, monitor, rpc, slow_links));
     tasks.spawn_critical("slow links", slow_links.run());
 }
 

@@ -168,7 +168,7 @@ async fn fetch_missing(context: &Context, damaged: &mut DamagedSegment) {
                     _ = context
                         .consensus
                         .store()
-                        .provide_records(damaged, &range, &records)
+                        .provide_records(damaged, &range, &records);
                 }
                 Err(error) => {
                     tracing::info!(%peer, %error, "a peer did not provide records for a repair");

@@ -233,7 +233,7 @@ fn impose(drill: &Drill<'_>, condition: Condition) {
     let drop_large = |(from, to)| net.drop_large_frames(&world.address(from), &world.address(to));
     match condition {
         Condition::UnevenSyncs(tail) => {
-            (0..drill.voters).for_each(|it| world.disk_latency(it).add_tail(tail))
+            (0..drill.voters).for_each(|it| world.disk_latency(it).add_tail(tail));
         }
         Condition::UnevenDelays(tail) => net.add_delay_tail(tail),
         Condition::SlowConnections(delay) => net.delay_connections(delay),
