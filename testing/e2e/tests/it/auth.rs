@@ -1,12 +1,19 @@
 //! Authentication and permissions for `hstore-cli`, `hstore-server`, `etcdctl` and joining nodes.
 
 use std::process::Command;
+use std::time::Duration;
 
-use tonic::Code;
+use futures::stream;
+use hstore_links::{LinkFault, Proxy, between};
+use hstore_proto::etcdserverpb::watch_client::WatchClient;
+use hstore_proto::etcdserverpb::watch_request::RequestUnion;
+use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use tokio::runtime::Runtime;
+use tonic::{Code, Request};
 
 use crate::harness::{
-    ETCDCTL, Node, World, assert_code, assert_contains, authenticate, host_list, probe, require,
-    server_binary, until, wait_for,
+    ETCDCTL, Node, World, assert_code, assert_contains, authenticate, endpoint, host_list, probe,
+    require, server_binary, until, wait_for,
 };
 
 /// Makes `command` run as `user`, which is `name:password` or empty for none.
@@ -304,4 +311,35 @@ fn join_requires_root_and_new_node_enforces_permissions() {
     run("", "get app/a").failed(6, "user_empty");
     run("worker:secret", "set app/a 1").ok();
     run("worker:secret", "set other 1").failed(6, "permission_denied");
+}
+
+#[test]
+fn lagging_follower_admits_a_watch_that_was_just_permitted() {
+    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let nodes = world.proxied_cluster(&runtime, &mut proxy, "");
+    nodes[0].enable_auth();
+    let address = nodes[2].address();
+    let token = authenticate(&address, "app", "app").unwrap();
+    let is_admitted = |key: &str| {
+        let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: key.to_owned().into(),
+            ..WatchCreateRequest::default()
+        }));
+        let mut request = Request::new(stream::iter([WatchRequest { request_union }]));
+        request
+            .metadata_mut()
+            .insert("token", token.parse().unwrap());
+        runtime.block_on(async {
+            let mut client = WatchClient::new(endpoint(&address).connect_lazy());
+            let mut responses = client.watch(request).await.unwrap().into_inner();
+            !responses.message().await.unwrap().unwrap().canceled
+        })
+    };
+    assert!(!is_admitted("new"));
+
+    let delay = LinkFault::Delay(Duration::from_millis(150));
+    proxy.links().add_rule(between(&[3], &[1, 2]), delay);
+    nodes[0].cli_as("root", "role grant app read new").ok();
+    assert!(is_admitted("new"));
+    assert!(!is_admitted("other"));
 }

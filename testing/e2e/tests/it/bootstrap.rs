@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use hstore_core::version::ClusterVersion;
 use hstore_links::Addresses;
 use hstore_node::{Identity, Stage};
 use hstore_storage::os::OsDisk;
@@ -10,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, Node, World, assert_contains, until};
+use crate::harness::{CommandOutput, Node, World, assert_contains, until, wait_for};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const MODES: [&str; 2] = ["", "--tls --secret-file secret"];
@@ -70,7 +71,8 @@ fn simultaneous_starts_found_exactly_one_cluster() {
         let mut nodes = NAMES.map(|name| launch(&world, name, flags));
         // Some rounds also kill nodes at random points of the bootstrap.
         let mut rng = StdRng::seed_from_u64(round as u64);
-        for _ in 0..if matches!(round % 10, 2 | 3) { 5 } else { 0 } {
+        let kills = if matches!(round % 10, 2 | 3) { 5 } else { 0 };
+        for _ in 0..kills {
             std::thread::sleep(Duration::from_millis(rng.random_range(0..300)));
             let index = rng.random_range(0..3);
             nodes[index].kill();
@@ -79,6 +81,14 @@ fn simultaneous_starts_found_exactly_one_cluster() {
         let nodes = await_cluster(&world, nodes);
         nodes[0].cli("set key value").ok();
         assert_contains(&nodes[2].cli("get key").ok(), "value");
+        // A leader that is killed before any member knows that the cluster is new leaves a window.
+        if kills == 0 {
+            let status = format!("upgrade status --json --host {}", nodes[0].address());
+            wait_for("the new cluster has no rollback window", || {
+                world.server(status.clone()).json()["cluster_version"]
+                    == ClusterVersion::SUPPORTED.0
+            });
+        }
     }
 }
 

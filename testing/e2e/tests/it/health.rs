@@ -25,22 +25,7 @@ fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority()
         Runtime::new().unwrap(),
         Proxy::new(),
     );
-    let mut nodes: Vec<Node> = Vec::new();
-    for number in 1..=3 {
-        let name = format!("n{number}");
-        let addresses = world.reserve(&name, || Addresses::take(number, true).unwrap());
-        runtime
-            .block_on(async { proxy.add_node(number, &addresses) })
-            .unwrap();
-        let subcommand = match nodes.first() {
-            None => "start".to_owned(),
-            Some(first) => format!("join {}", first.address()),
-        };
-        let node = world.launch(&name, format!("{subcommand} {FEW_CONNECTIONS}"));
-        proxy.origins().register_process(number, node.process.id());
-        nodes.push(node.ready());
-    }
-    nodes[0].await_voters(3);
+    let mut nodes = world.proxied_cluster(&runtime, &mut proxy, FEW_CONNECTIONS);
     let leader = await_leader(&nodes);
     proxy
         .links()

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use hstore_client::local::{Registry, RunningNode};
 use hstore_harness::launch;
-use hstore_links::{Addresses, take_port};
+use hstore_links::{Addresses, Proxy, take_port};
 use tempfile::{NamedTempFile, TempDir};
+use tokio::runtime::Runtime;
 
 use super::{CommandOutput, Node, Process, poll};
 
@@ -232,6 +233,31 @@ impl World {
             nodes.push(node);
         }
         nodes[0].await_voters(count);
+        nodes
+    }
+
+    /// Starts the voters n1, n2 and n3, whose links pass through `proxy` under the same numbers.
+    pub(crate) fn proxied_cluster(
+        &self,
+        runtime: &Runtime,
+        proxy: &mut Proxy,
+        flags: &str,
+    ) -> Vec<Node> {
+        let mut nodes: Vec<Node> = Vec::new();
+        for number in 1..=3 {
+            let name = format!("n{number}");
+            let addresses = self.reserve(&name, || Addresses::take(number, true).unwrap());
+            let added = runtime.block_on(async { proxy.add_node(number, &addresses) });
+            added.unwrap();
+            let subcommand = match nodes.first() {
+                None => "start".to_owned(),
+                Some(first) => format!("join {}", first.address()),
+            };
+            let node = self.launch(&name, format!("{subcommand} {flags}"));
+            proxy.origins().register_process(number, node.process.id());
+            nodes.push(node.ready());
+        }
+        nodes[0].await_voters(3);
         nodes
     }
 
