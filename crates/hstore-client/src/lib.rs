@@ -27,7 +27,6 @@ mod node_admin;
 mod node_health;
 mod page;
 mod pool;
-mod race;
 mod retry;
 mod scrub;
 mod session;
@@ -39,7 +38,7 @@ pub mod txn;
 mod upgrade;
 mod watch;
 
-use hstore_net::{address, dial, error, tls};
+use hstore_net::{address, dial, error, race, tls};
 
 pub use address::{Address, CLIENT_PORT};
 pub use auth::AuthStatus;
@@ -54,6 +53,8 @@ pub use hstore_core::auth::{Access, Permission};
 pub use hstore_core::error::ErrorCode;
 pub use hstore_core::id::Revision;
 pub use hstore_core::key::KeyRange;
+#[doc(hidden)]
+pub use hstore_net::{dns, tcp};
 pub use hstore_net::{local, pem};
 pub use hstore_proto::{etcdserverpb, hstore::v1};
 pub use kv::{Expect, History, HistoryEntry, KeyValue, Read, Swap, WithRevision};

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_net::local::RunningNode;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::client::Client;
+use crate::dns::{LOOKUP_TIMEOUT, Resolver};
 use crate::tls::Tls;
 
-/// The time allowed for a local node to describe its cluster, and for each name lookup.
+/// The time allowed for a local node to describe its cluster.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the credentials of the TLS cluster, among those of the `local` nodes, that has a member
@@ -59,14 +59,11 @@ async fn members(nodes: &[RunningNode], tls: Tls) -> Option<Vec<Address>> {
 }
 
 async fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
-    let lookups = addresses
-        .iter()
-        .map(|to| timeout(TIMEOUT, lookup_host((to.host(), to.port()))));
-    join_all(lookups)
-        .await
-        .into_iter()
-        .flatten()
-        .flatten()
-        .flatten()
-        .collect()
+    let lookups = addresses.iter().map(|to| async move {
+        let lookup = Resolver::default().host(to.host());
+        let answer = timeout(LOOKUP_TIMEOUT, lookup.answer()).await.ok()?.ok()?;
+        Some(answer.record.with_port(to.port()))
+    });
+    let resolved = join_all(lookups).await;
+    resolved.into_iter().flatten().flatten().collect()
 }

@@ -17,7 +17,6 @@ use hstore_core::peer_url::{self, host_port};
 use hstore_proto::etcdserverpb::MemberListRequest;
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::{metadata, status};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
@@ -25,11 +24,12 @@ use tonic::{Extensions, Request, Status};
 
 use crate::attempt_error::AttemptError;
 use crate::local::RunningNode;
+use crate::tcp::Tcp;
 use crate::v1::discovery_client::DiscoveryClient;
 use crate::v1::node_client::NodeClient;
 use crate::v1::standby_client::StandbyClient;
 use crate::v1::{ClusterDescription, GetStandbyRequest, NodeStatusRequest, ProbeRequest};
-use crate::{Address, Connector, Dial, ErrorCode, Race, Wire};
+use crate::{Connector, Dial, ErrorCode, Race, Wire};
 
 /// After this time, a member is tried only at its main address.
 const URLS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -271,13 +271,13 @@ pub(crate) async fn client_urls(
 /// Returns a connector that opens a single connection, with `dial` or else in plaintext.
 pub fn dial_once(dial: Option<Arc<dyn Dial>>) -> Connector {
     Connector::new(Arc::new(Once {
-        dial,
+        dial: dial.unwrap_or_else(|| Arc::new(Tcp::default())),
         is_used: AtomicBool::new(false),
     }))
 }
 
 struct Once {
-    dial: Option<Arc<dyn Dial>>,
+    dial: Arc<dyn Dial>,
     is_used: AtomicBool,
 }
 
@@ -286,16 +286,7 @@ impl Dial for Once {
         if self.is_used.swap(true, Ordering::Relaxed) {
             return Box::pin(async { Err(io::Error::other("the connection was closed")) });
         }
-        if let Some(dial) = &self.dial {
-            return dial.dial(address);
-        }
-        let address = address.parse::<Address>();
-        Box::pin(async move {
-            let address = address.map_err(io::Error::other)?;
-            let stream = TcpStream::connect((address.host(), address.port())).await?;
-            stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as _)
-        })
+        self.dial.dial(address)
     }
 }
 
@@ -308,7 +299,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let once = Once {
-            dial: None,
+            dial: Arc::new(Tcp::default()),
             is_used: false.into(),
         };
         assert!(once.dial(&address).await.is_ok());

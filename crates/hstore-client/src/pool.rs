@@ -15,11 +15,12 @@ use crate::address::Address;
 use crate::dial::{Connector, Dial};
 use crate::error::Error;
 use crate::member::{MemberRef, dial_once};
-use crate::tls::{Http2Dial, TCP_KEEP_ALIVE, Tls};
+use crate::tcp::Tcp;
+use crate::tls::{Http2Dial, Tls};
 
 /// Further addresses are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// Time allowed for connecting before another node is tried.
+/// Time allowed for connecting, without the lookup, before another node is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same with TLS, which takes two or three more round trips.
 const TLS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -184,18 +185,23 @@ impl Pool {
             why: "not a valid URI",
         })?;
         let endpoint = endpoint
-            .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .tcp_keepalive(Some(TCP_KEEP_ALIVE))
-            .tcp_nodelay(true);
-        let dial = self.dial.clone();
-        Ok(match dial {
-            _ if connects_once => endpoint.connect_with_connector_lazy(dial_once(dial)),
-            None => endpoint.connect_lazy(),
-            Some(dial) => endpoint.connect_with_connector_lazy(Connector::new(dial)),
-        })
+            .keep_alive_while_idle(true);
+        let mut connector = match self.dial.clone() {
+            dial if connects_once => dial_once(dial),
+            Some(dial) => Connector::new(dial),
+            None => {
+                // Unlike the endpoint's timeout, the dialer's is reported as a failure to connect.
+                let tcp = Arc::new(Tcp::with_timeout(self.connect_timeout));
+                return Ok(endpoint.connect_with_connector_lazy(Connector::new(tcp)));
+            }
+        };
+        if self.uses_system_resolver {
+            connector = connector.after_lookup(address);
+        }
+        let endpoint = endpoint.connect_timeout(self.connect_timeout);
+        Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
     /// Like [`Pool::set_discovered`], but keeps the addresses that are known.

@@ -11,8 +11,14 @@
 pub mod address;
 mod deprecated;
 pub mod dial;
+#[doc(hidden)]
+pub mod dns;
 pub mod error;
 pub mod local;
 pub mod pem;
+#[doc(hidden)]
+pub mod race;
+#[doc(hidden)]
+pub mod tcp;
 pub mod tls;
 pub mod x509;

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::error::ErrorCode;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::Shared;
 use crate::address::Address;
 use crate::attempt_error::AttemptError;
+use crate::dns::Resolver;
 use crate::tls::check_accepts_plaintext;
 
 /// Short, because the call may already be past its deadline.
@@ -32,7 +32,7 @@ impl Shared {
         if failure.code == ErrorCode::Timeout {
             let host = address.host();
             if self.pool().uses_system_resolver
-                && timeout(LOOKUP_TIMEOUT, lookup_host((host, 0)))
+                && timeout(LOOKUP_TIMEOUT, Resolver::default().host(host).answer())
                     .await
                     .is_err()
             {

@@ -14,7 +14,6 @@ use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -28,6 +27,7 @@ pub use self::probe::{check_accepts_plaintext, is_plaintext, requires_tls};
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
 use crate::pem::{self, TlsError};
+use crate::tcp;
 use crate::x509::{Verifier, certified_key};
 
 /// A name in every node certificate that a cluster issues itself. Verifying it instead of the host
@@ -125,10 +125,7 @@ impl Tls {
     async fn handshake(&self, address: &Address) -> io::Result<TlsStream<TcpStream>> {
         let name = self.server_name.as_deref().unwrap_or(address.server_name());
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        let stream = TcpStream::connect((address.host(), address.port())).await?;
-        stream.set_nodelay(true)?;
-        sockopt::set_socket_keepalive(&stream, true)?;
-        sockopt::set_tcp_keepidle(&stream, TCP_KEEP_ALIVE)?;
+        let stream = tcp::connect(address).await?;
         let connector = TlsConnector::from(self.current_config().await);
         connector.connect(name, stream).await
     }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::{Failure, Tls, client_config};
 use crate::address::Address;
+use crate::tcp;
 
 /// The bytes that start every HTTP/2 connection (RFC 9113, section 3.4).
 pub(super) const MAGIC: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -65,7 +66,7 @@ pub fn check_accepts_plaintext(address: &Address) -> BoxFuture<'_, Result<(), Fa
 }
 
 async fn send_preface(address: &Address) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect((address.host(), address.port())).await?;
+    let mut stream = tcp::connect(address).await?;
     stream.write_all(&[MAGIC, &EMPTY_SETTINGS].concat()).await?;
     Ok(stream)
 }

@@ -1,4 +1,4 @@
-//! Tries nodes in order of preference, without waiting for one that does not respond.
+//! Tries nodes or addresses in order of preference, without waiting for one that does not respond.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 /// The head start of each request over the next, as in Happy Eyeballs (RFC 8305).
-const HEAD_START: Duration = Duration::from_millis(250);
+pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Starts requests one after another. A slow request keeps running beside the later ones.
 #[doc(hidden)]
