@@ -3,20 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use hstore_core::auth::Proof;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_net::tls::NODE_NAME;
 use hstore_net::x509::has_name;
-use tokio::net::lookup_host;
-use tokio::task::spawn_blocking;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Fields;
-
-/// Further names of a peer's certificate are not resolved.
-const LOOKUPS_MAX: usize = 16;
+use crate::origin::Origin;
 
 /// What a connection is entitled to, before any token in a request is considered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +56,8 @@ pub(crate) struct Handshake {
     pub(crate) credential: Option<u64>,
     /// The reason that the certificate could not be checked against the revocation list.
     pub(crate) revocation_error: Option<Arc<str>>,
+    /// Set if only a remembered DNS answer links the certificate to the remote address.
+    pub(crate) unconfirmed: Option<Origin>,
 }
 
 impl Caller {
@@ -145,6 +141,11 @@ pub(crate) enum NotAllowed {
          pass --peer-skip-client-san-verification"
     )]
     Address(IpAddr),
+    #[error(
+        "cannot check that the certificate names {0}, where the connection comes from, because a \
+         DNS lookup is slow or has failed; check the name servers in /etc/resolv.conf"
+    )]
+    Unresolved(IpAddr),
 }
 
 impl CertificateRule {
@@ -166,45 +167,4 @@ impl CertificateRule {
             Grant::Peer | Grant::PeerIfNode => Access::Peer,
         })
     }
-
-    /// Checks that the certificate names `remote`, directly or through DNS. A certificate without
-    /// names passes, as in etcd. A wildcard must cover the name that `remote` resolves to.
-    pub(crate) async fn check_address(
-        &self,
-        leaf: &CertificateDer<'_>,
-        remote: IpAddr,
-    ) -> Result<(), NotAllowed> {
-        let fields = Fields::parse(leaf).ok_or(NotAllowed::Malformed)?;
-        let (names, remote) = (&fields.dns_names, remote.to_canonical());
-        if !self.checks_address
-            || fields.addresses.contains(&remote)
-            || fields.addresses.is_empty() && names.is_empty()
-        {
-            return Ok(());
-        }
-        let (wildcards, names): (Vec<_>, Vec<_>) =
-            names.iter().partition(|name| name.starts_with("*."));
-        let lookups = names.into_iter().take(LOOKUPS_MAX).cloned();
-        let mut lookups: FuturesUnordered<_> = lookups.map(|name| lookup_host((name, 0))).collect();
-        while let Some(addresses) = lookups.next().await {
-            if addresses.is_ok_and(|mut all| all.any(|address| address.ip() == remote)) {
-                return Ok(());
-            }
-        }
-        if !wildcards.is_empty()
-            && let Ok(Ok(host)) = spawn_blocking(move || dns_lookup::lookup_addr(&remote)).await
-            && wildcards.iter().any(|wildcard| covers(wildcard, &host))
-        {
-            return Ok(());
-        }
-        Err(NotAllowed::Address(remote))
-    }
-}
-
-/// Returns whether `host` is below the domain of `wildcard`, at any depth, as in etcd.
-pub(crate) fn covers(wildcard: &str, host: &str) -> bool {
-    let suffix = wildcard.trim_start_matches('*').to_ascii_lowercase();
-    host.trim_end_matches('.')
-        .to_ascii_lowercase()
-        .ends_with(&suffix)
 }

@@ -19,6 +19,7 @@ mod config;
 mod error;
 mod jwt_key;
 mod managed;
+mod origin;
 mod presented;
 mod revocation;
 mod secret;

@@ -7,12 +7,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_core::peer_url;
 use hstore_net::address::Address;
+use hstore_net::dns::Resolver;
 use hstore_net::tls::{NODE_NAME, Tls, describe_certificate_error};
 use hstore_proto::hstore::v1::CertificateInfo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -29,6 +32,7 @@ use crate::caller::{Access, Caller, Handshake, member_name};
 use crate::config::{Config, PortConfig, Protocol};
 use crate::error::SecurityError;
 use crate::managed::{self, NodeNames};
+use crate::origin::Origin;
 use crate::revocation::RevocationList;
 use crate::secret::{self, SharedSecret};
 use crate::stream::Stream;
@@ -265,12 +269,13 @@ impl Security {
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let handshake = Handshake {
+        let mut handshake = Handshake {
             chain: chain.to_vec(),
             time: UnixTime::now(),
             is_managed: config.trust.is_some(),
             credential: chain.first().and_then(credential_id),
             revocation_error: self.revocation_error(port),
+            unconfirmed: None,
         };
         if let (Port::Peer, Some(error)) = (port, &handshake.revocation_error) {
             return Err(io::Error::new(
@@ -281,9 +286,12 @@ impl Security {
         let access = match (secret, server, chain.first()) {
             (None, Some(server), Some(leaf)) => {
                 let rule = &server.with_certificate;
-                let checked = rule.check_address(leaf, remote.ip()).await;
-                let access = checked.and_then(|()| rule.access(leaf));
-                access.map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, error))?
+                let denied = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
+                if rule.checks_address {
+                    let checked = Origin::check(&Resolver::default(), leaf, remote.ip()).await;
+                    handshake.unconfirmed = checked.map_err(denied)?;
+                }
+                rule.access(leaf).map_err(denied)?
             }
             (None, Some(server), None) => server.without_certificate.clone(),
             (secret, ..) => Access::Enrolling {
@@ -302,8 +310,8 @@ impl Security {
     }
 
     /// Resolves when the configuration no longer grants the caller its access: plaintext is now
-    /// rejected, its certificate or CA was revoked, or its certificate can be checked at last. Expiry
-    /// does not end a connection.
+    /// rejected, its certificate or CA was revoked, its certificate can be checked at last, or DNS
+    /// contradicts the remembered answer that admitted it. Expiry does not end a connection.
     ///
     /// Cancel safe.
     pub async fn revoked(&self, port: Port, caller: &Caller) {
@@ -317,7 +325,14 @@ impl Security {
                 || caller.revocation_error().is_some() && self.revocation_error(port).is_none()
         };
         // `self` keeps the channel open.
-        drop(configs.wait_for(differs).await);
+        let changed = async { drop(configs.wait_for(differs).await) };
+        let Some(origin) = (caller.handshake.as_ref()).and_then(|it| it.unconfirmed.as_ref())
+        else {
+            return changed.await;
+        };
+        let resolver = Resolver::default();
+        // Boxed, because every connection holds this future and few get here.
+        select(pin!(changed), Box::pin(origin.contradicted(&resolver))).await;
     }
 
     fn load(&self, supplied: &Supplied) -> Result<Config, SecurityError> {
