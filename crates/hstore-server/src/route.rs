@@ -1,9 +1,10 @@
 //! Chooses the local IP address through which other machines reach this one. It sends no packets
 //! other than DNS queries.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use hstore_client::CLIENT_PORT;
+use hstore_client::dns::Resolver;
 use hstore_core::peer_url::host_port;
 use hstore_term::{CommandError, command_error};
 
@@ -19,11 +20,11 @@ pub(crate) fn source_ip(
     neighbors: &[String],
 ) -> Result<IpAddr, CommandError> {
     let fits = |ip: &IpAddr| wildcard.is_none_or(|wildcard| wildcard.is_ipv4() == ip.is_ipv4());
-    let resolved: Vec<Vec<IpAddr>> = neighbors.iter().map(|host| addresses(host)).collect();
+    let resolved = addresses(neighbors);
     // Many systems resolve their own name to loopback, which is useless to the other neighbors.
     let is_here = |all: &Vec<IpAddr>| all.first().is_some_and(IpAddr::is_loopback);
     let are_all_here = resolved.iter().all(is_here);
-    let elsewhere = ELSEWHERE.into_iter().flat_map(addresses);
+    let elsewhere = ELSEWHERE.into_iter().filter_map(|ip| ip.parse().ok());
     let targets = resolved.into_iter().flatten().chain(elsewhere);
     let targets = targets.filter(|ip| fits(ip) && (are_all_here || !ip.is_loopback()));
     let interfaces = std::iter::once_with(if_addrs::get_if_addrs)
@@ -46,7 +47,7 @@ pub(crate) fn source_ip(
 
 /// Returns whether `host` is an address of this machine.
 pub(crate) fn is_local(host: &str) -> bool {
-    let mut all = addresses(host).into_iter();
+    let mut all = addresses(&[host.to_owned()]).into_iter().flatten();
     all.any(|ip| ip.is_loopback() || source_of(ip) == Some(ip))
 }
 
@@ -57,13 +58,20 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     })
 }
 
-/// Resolves `HOST` or `HOST:PORT`, IPv4 first.
-fn addresses(host: &str) -> Vec<IpAddr> {
-    let resolved =
-        Endpoint::parse(host_port(host)).and_then(|to| (to.host, 0).to_socket_addrs().ok());
-    let mut all: Vec<IpAddr> = resolved.into_iter().flatten().map(|to| to.ip()).collect();
-    all.sort_by_key(IpAddr::is_ipv6);
-    all
+/// Resolves each `HOST` or `HOST:PORT`, IPv4 first.
+fn addresses(hosts: &[String]) -> Vec<Vec<IpAddr>> {
+    let name = |host: &String| Endpoint::parse(host_port(host)).map(|to| to.host);
+    let names: Vec<String> = hosts.iter().filter_map(name).collect();
+    let mut resolved = Vec::new();
+    for record in Resolver::default().resolve_blocking(&names) {
+        let sockets = record.iter().flat_map(|record| &record.addresses);
+        let mut all: Vec<IpAddr> = sockets.map(SocketAddr::ip).collect();
+        all.sort_by_key(IpAddr::is_ipv6);
+        resolved.push(all);
+    }
+    // A host that cannot be parsed, such as `srv:NAME`, has no address.
+    resolved.resize(hosts.len(), Vec::new());
+    resolved
 }
 
 fn source_of(target: IpAddr) -> Option<IpAddr> {

@@ -11,13 +11,18 @@
 //! - Frames queued before the close are still sent.
 
 mod accept;
+mod address_file;
+mod prepare;
 mod relay;
-mod resolve;
 #[cfg(test)]
 mod tests;
 mod transport;
 mod wire;
 
 pub use accept::{serve, serve_caller};
+#[doc(hidden)]
+pub use address_file::restore_addresses;
+#[doc(hidden)]
+pub use prepare::prepare_failover;
 pub use transport::PeerTransport;
 pub use wire::FrameReader;

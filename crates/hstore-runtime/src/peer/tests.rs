@@ -10,6 +10,7 @@ use futures::{FutureExt as _, stream};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_net::dial::{Dial, Wire};
+use hstore_net::dns::{Record, Resolver};
 use hstore_node::{
     AcceptError, Class, Duplex, FRAME_BYTES_MAX, Hello, PeerAddress, Transport, TransportError,
 };
@@ -116,6 +117,27 @@ async fn frames_of_any_size_arrive_in_order_in_both_directions() {
         client.tx.send(Bytes::from(vec![number])).await.unwrap();
         assert_eq!(receive(&mut server).await, Some(Bytes::from(vec![number])));
     }
+}
+
+#[tokio::test]
+async fn address_that_fails_the_handshake_gives_way_to_the_next() {
+    let (world, stranger) = loop {
+        let world = world().await;
+        if let Ok(listener) = TcpListener::bind(world.address.replace(".1:", ".2:")).await {
+            break (world, listener);
+        }
+    };
+    let _closing = tokio::spawn(async move { while stranger.accept().await.is_ok() {} });
+    let addresses = [[127, 0, 0, 2].into(), [127, 0, 0, 1].into()];
+    let resolver = Resolver::new(move |_query| Ok(Record::new("db.test", &addresses)));
+    let transport = PeerTransport::default().with_resolver(resolver);
+    let to = PeerAddress {
+        node: NodeId(1),
+        address: world.address.replace("127.0.0.1", "db.test"),
+    };
+    let connect = || timeout(TIMEOUT, transport.connect(to.clone(), hello(NodeId(7))));
+    assert!(connect().await.unwrap().is_err());
+    assert!(connect().await.unwrap().is_ok());
 }
 
 #[tokio::test]

@@ -1,30 +1,33 @@
 //! Opens outgoing peer connections.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::NodeId;
+use hstore_core::id::ClusterId;
 use hstore_core::peer_url::host_port;
 use hstore_net::address::Address;
 use hstore_net::dial::{Dial, Wire};
+use hstore_net::dns::{Query, Resolver};
+use hstore_net::tcp::Tcp;
 use hstore_net::tls::describe_tls_error;
 use hstore_node::{Class, Duplex, Hello, PeerAddress, Transport, TransportError};
 use hstore_telemetry::metrics::PEERS;
 use hstore_tls::Security;
-use tokio::io::split;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::io::{AsyncWriteExt as _, copy, sink, split};
 use tokio::time::timeout;
 
 use super::relay::relay_pair;
-use super::resolve;
 use super::wire::{FrameReader, FrameWriter, PREFACE};
 
+/// How long an attempt waits for a lookup. The lookup continues, and serves a later attempt.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time limit for the TCP and TLS handshakes, after the lookup.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens connections to peers. Each traffic class has its own connection to avoid head-of-line
@@ -33,18 +36,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct PeerTransport {
     /// A custom dialer, or `None` for TCP.
     dial: Option<Arc<dyn Dial>>,
-    /// The local address to bind, or `None` to let the OS choose.
-    source: Option<IpAddr>,
+    tcp: Tcp,
     security: Security,
-    /// The address at which each member last accepted a hello.
-    verified: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
 }
 
 impl PeerTransport {
     /// Creates a TCP transport that connects from `source`, if given.
     pub fn with_source(source: Option<IpAddr>) -> PeerTransport {
         PeerTransport {
-            source,
+            tcp: Tcp {
+                source,
+                ..Tcp::default()
+            },
             ..PeerTransport::default()
         }
     }
@@ -62,6 +65,92 @@ impl PeerTransport {
     pub fn with_security(self, security: Security) -> PeerTransport {
         PeerTransport { security, ..self }
     }
+
+    #[cfg(test)]
+    pub(super) fn with_resolver(mut self, resolver: Resolver) -> PeerTransport {
+        self.tcp.resolver = resolver;
+        self
+    }
+
+    pub(super) fn resolver(&self) -> &Resolver {
+        &self.tcp.resolver
+    }
+
+    /// Has both ends look up what a connection to `to` needs, so that they remember it.
+    pub(super) async fn prepare(&self, to: &PeerAddress, cluster: ClusterId) -> io::Result<()> {
+        let address = self.resolve(&to.address).await?;
+        // Only the operator's certificates are checked against DNS.
+        if !self.security.is_supplied() || self.security.peer_dialer(&to.address)?.is_none() {
+            return Ok(());
+        }
+        let introduce = async {
+            let socket = self.tcp.connect(address.host(), address.port()).await?;
+            let secured = (self.security).connect_peer(socket, &to.address, cluster, to.node);
+            let mut stream = secured.await?;
+            stream.shutdown().await?;
+            // The peer closes the connection once it has checked this node's certificate.
+            let _closed = copy(&mut stream, &mut sink()).await;
+            Ok(())
+        };
+        timeout(CONNECT_TIMEOUT, introduce).await?
+    }
+
+    /// Parses a peer's address, and waits until it can be dialed.
+    async fn resolve(&self, address: &str) -> io::Result<Address> {
+        let address: Address = host_port(address).parse().map_err(io::Error::other)?;
+        let (host, resolver) = (address.host(), self.resolver());
+        resolver.keep(&Query::Host(host.to_owned()));
+        let slow = |_| {
+            io::Error::other(format!(
+                "the DNS lookup of {host} is slow or gets no response"
+            ))
+        };
+        let answer = timeout(LOOKUP_TIMEOUT, resolver.host(host).answer()).await;
+        answer.map_err(slow)??;
+        Ok(address)
+    }
+
+    async fn connect_tcp(&self, to: &PeerAddress, hello: &Hello) -> Result<Duplex, TransportError> {
+        let address = self.resolve(&to.address).await;
+        let address = address.map_err(|error| connect_error(&error))?;
+        let mut reached = None;
+        let socket = async {
+            let socket = self.tcp.connect(address.host(), address.port()).await?;
+            reached = socket.peer_addr().ok();
+            // Otherwise the kernel keeps sending the buffer of a closed socket.
+            if is_transfer(hello.class) {
+                socket.set_zero_linger()?;
+            }
+            Ok(Box::new(socket) as _)
+        };
+        let connected = self.open(socket.boxed(), to, hello).await;
+        if let (Some(reached), Err(_)) = (reached, &connected) {
+            // Another host may have that address now.
+            self.resolver().demote(address.host(), reached.ip());
+        }
+        connected
+    }
+
+    /// Awaits `socket`, secures it and sends the hello.
+    async fn open(
+        &self,
+        socket: BoxFuture<'_, io::Result<Box<dyn Wire>>>,
+        to: &PeerAddress,
+        hello: &Hello,
+    ) -> Result<Duplex, TransportError> {
+        let opening = async {
+            let socket = socket.await.map_err(|error| connect_error(&error))?;
+            let secured = (self.security).connect_peer(socket, &to.address, hello.cluster, to.node);
+            // A process listens, so this failure must never suggest that the peer is down.
+            secured.await.map_err(|error| TransportError::Unreachable {
+                reason: format!("TLS handshake failed: {}", describe(&error)),
+            })
+        };
+        match timeout(CONNECT_TIMEOUT, opening).await {
+            Ok(stream) => handshake(stream?, to, hello).await,
+            Err(elapsed) => Err(connect_error(&elapsed.into())),
+        }
+    }
 }
 
 impl Transport for PeerTransport {
@@ -71,47 +160,14 @@ impl Transport for PeerTransport {
         hello: Hello,
     ) -> BoxFuture<'static, Result<Duplex, TransportError>> {
         let meter = PEERS.get_or_insert(to.node);
-        let PeerTransport {
-            dial,
-            source,
-            security,
-            verified,
-        } = self.clone();
+        let transport = self.clone();
         async move {
-            let verified = || verified.lock().unwrap_or_else(PoisonError::into_inner);
-            let last = verified().get(&to.node).copied();
-            let mut reached = None;
-            let opening = async {
-                let socket = match &dial {
-                    None => connect_tcp(host_port(&to.address), last, source)
-                        .await
-                        .inspect(|tcp| reached = tcp.peer_addr().ok())
-                        .and_then(|tcp| {
-                            // Otherwise the kernel keeps sending the buffer of a closed socket.
-                            if is_transfer(hello.class) {
-                                tcp.set_zero_linger()?;
-                            }
-                            Ok(Box::new(tcp) as _)
-                        }),
-                    Some(dial) => dial.dial(host_port(&to.address)).await,
-                };
-                let socket = socket.map_err(|error| connect_error(&error))?;
-                let secured = security.connect_peer(socket, &to.address, hello.cluster, to.node);
-                // A process listens, so this failure must never suggest that the peer is down.
-                secured.await.map_err(|error| TransportError::Unreachable {
-                    reason: format!("TLS handshake failed: {}", describe(&error)),
-                })
-            };
-            let connected = match timeout(CONNECT_TIMEOUT, opening).await {
-                Ok(Ok(stream)) => handshake(stream, &to, &hello).await,
-                Ok(Err(error)) => Err(error),
-                Err(elapsed) => Err(connect_error(&elapsed.into())),
-            };
-            match (reached, &connected) {
-                (Some(address), Ok(_)) => verified().insert(to.node, address),
-                // Another host may have that address now.
-                (Some(_), Err(_)) => verified().remove(&to.node),
-                (None, _) => None,
+            let connected = match &transport.dial {
+                None => transport.connect_tcp(&to, &hello).await,
+                Some(dial) => {
+                    let socket = dial.dial(host_port(&to.address));
+                    transport.open(socket, &to, &hello).await
+                }
             };
             connected.inspect_err(|_unreachable| meter.failures.add_one())
         }
@@ -121,15 +177,6 @@ impl Transport for PeerTransport {
     fn generation(&self) -> u64 {
         self.security.trust().map_or(0, |(version, _trust)| version)
     }
-}
-
-async fn connect_tcp(
-    address: &str,
-    last: Option<SocketAddr>,
-    source: Option<IpAddr>,
-) -> io::Result<TcpStream> {
-    let address: Address = address.parse().map_err(io::Error::other)?;
-    resolve::connect(lookup_host((address.host(), address.port())), last, source).await
 }
 
 /// Sends the hello and, if the peer accepts it, spawns the relay task.

@@ -9,9 +9,10 @@ mod unix;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use hstore_client::CLIENT_PORT;
+use hstore_client::dns::Resolver;
 use hstore_client::local::RunningNode;
 use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
@@ -354,10 +355,10 @@ fn resolve(host: &str, flag: &str) -> Result<IpAddr, CommandError> {
             "a listener cannot have a zone; use [::]".to_owned(),
         ));
     }
-    let addresses = (host, 0)
-        .to_socket_addrs()
-        .map_err(|error| unknown(error.to_string()))?;
-    let mut ips: Vec<IpAddr> = addresses.map(|address| address.ip()).collect();
+    let mut records = Resolver::default().resolve_blocking(&[host.to_owned()]);
+    let record = records.remove(0);
+    let record = record.map_err(|error| unknown(error.to_string()))?;
+    let mut ips: Vec<IpAddr> = record.addresses.iter().map(SocketAddr::ip).collect();
     // Names such as localhost resolve to both families. Prefer IPv4, which all clients support.
     ips.sort_by_key(IpAddr::is_ipv6);
     let first = ips.first().copied();

@@ -442,9 +442,14 @@ async fn start_node(
     let disk = Arc::new(MeteredDisk(Arc::clone(&options.disk)));
     let transport = peer::PeerTransport::with_source(options.source_ip);
     let transport = transport.with_security(security.clone());
-    let env = node_env(data, disk, transport, Arc::clone(threads))?;
+    let env = node_env(data, disk, transport.clone(), Arc::clone(threads))?;
     let node = Node::start_supervised(config, env, repair_config).await;
     let node = node.map_err(|error| start_error(&error, data))?;
+    tokio::spawn(peer::prepare_failover(
+        node.clone(),
+        transport,
+        data.clone(),
+    ));
     if settings.timing == Timing::Adaptive {
         tokio::spawn(hstore_runtime::adapt_failover(node.clone()));
     }

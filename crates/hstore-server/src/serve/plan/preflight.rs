@@ -32,6 +32,8 @@ impl Preflight {
     pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
         let (settings, security) = (&plan.settings, &plan.security);
         open_files::check(&plan.location.data)?;
+        // The listen addresses may need them already.
+        hstore_runtime::peer::restore_addresses(&plan.location.data);
         // Damage is reported once the directory is locked.
         let directory = Directory::read(&plan.location.data).unwrap_or(Directory::Empty(None));
         let decision = decide(plan.facts(&directory, false));
