@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use hstore_client::Cause;
+use hstore_client::dns::await_lookup;
 use hstore_client::{Client, ErrorCode, TIMEOUT};
 use hstore_term::Exit;
 use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
@@ -42,10 +43,15 @@ impl App {
             && names::has_unknown(&target.settings.hosts).await
             && let Ok(cluster) = hosts::client(&default, &registry).await
         {
+            await_lookup(&cluster.addresses()).await;
             let found =
                 names::replace_members(&mut target.settings.hosts, &log_in(cluster)).await?;
             target.cluster = target.cluster.or(found);
             client = hosts::client(&target, &registry).await?;
+        }
+        if self.global.timeout.is_none() {
+            // One unresponsive name server would use up the default timeout.
+            await_lookup(&client.addresses()).await;
         }
         let client = self.apply_timeout(log_in(client)).with_causes();
         if let Some(member) = &target.member {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hstore_client::dns::await_lookup;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::{Address, CLIENT_PORT, Client, NODE_NAME, local_tls_for};
 
@@ -85,6 +86,7 @@ async fn remote_client(
     has_user: bool,
 ) -> Result<Client, Failure> {
     for tls in registry.any_tls() {
+        await_lookup(&addresses).await;
         let client = Client::with_tls(addresses.clone(), tls)?;
         let probes = addresses.iter().map(|address| {
             let node = client.only(address.clone()).with_timeout(PROBE_TIMEOUT);

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use hstore_client::dns::{Resolver, await_lookup};
 use hstore_client::local::RunningNode;
-use hstore_client::{CLIENT_PORT, Client, ErrorCode, MemberRef};
+use hstore_client::{Client, ErrorCode, MemberRef};
 use hstore_core::id::ClusterId;
 use hstore_term::text::split_list;
 
@@ -69,6 +70,7 @@ pub(crate) async fn replace_members(
 
 /// Returns the address of `member`. Fails if that leads to another node.
 pub(crate) async fn locate(client: &Client, member: &MemberRef) -> Result<String, Failure> {
+    await_lookup(&member.addresses).await;
     let direct = client.only_member(member)?.with_timeout(DESCRIBE_TIMEOUT);
     match direct.probe().await {
         Ok(_identity) => Ok(direct.address().to_string()),
@@ -80,10 +82,7 @@ pub(crate) async fn locate(client: &Client, member: &MemberRef) -> Result<String
 /// Returns whether one of the hosts can only be a node name.
 pub(crate) async fn has_unknown(hosts: &[String]) -> bool {
     for host in hosts.iter().filter(|host| may_be_name(host)) {
-        if tokio::net::lookup_host((host.as_str(), CLIENT_PORT))
-            .await
-            .is_err()
-        {
+        if Resolver::default().host(host).current().await.is_err() {
             return true;
         }
     }

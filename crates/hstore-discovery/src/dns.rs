@@ -5,21 +5,17 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use futures::future::join_all;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::RData;
-use tokio::net::lookup_host;
+use hstore_net::dns::{LOOKUP_TIMEOUT, Resolver};
 use tokio::time::timeout;
 
 /// A seed with more SRV records or addresses is rejected. Truncating the list could hide a node
 /// from a bootstrap.
 const CANDIDATES_MAX: usize = 64;
-
-/// Allows for one unresponsive name server, which resolvers abandon after five seconds.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// One address of a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +65,7 @@ pub async fn resolve(seed: &str, default_port: u16) -> Result<Vec<Candidate>, Re
             },
         }
     };
-    let mut candidates = timeout(RESOLVE_TIMEOUT, lookup)
+    let mut candidates = timeout(LOOKUP_TIMEOUT, lookup)
         .await
         .map_err(|_| ResolveError::Timeout(seed.to_owned()))??;
     candidates.sort_by(|a, b| (a.address, &a.host).cmp(&(b.address, &b.host)));
@@ -102,9 +98,8 @@ fn split_host(seed: &str, default_port: u16) -> Option<(String, u16)> {
 }
 
 async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveError> {
-    let addresses = lookup_host((host, port))
-        .await
-        .map_err(|error| ResolveError::Host(host.to_owned(), error))?;
+    let answer = Resolver::default().host(host).answer().await;
+    let answer = answer.map_err(|error| ResolveError::Host(host.to_owned(), error.into()))?;
     let host = if host.contains(':') {
         format!("[{}]:{port}", host.replace('%', "%25"))
     } else {
@@ -114,13 +109,14 @@ async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveEr
         host: host.clone(),
         address,
     };
+    let addresses = answer.record.with_port(port).into_iter();
     Ok(addresses.map(candidate).collect())
 }
 
 /// Returns the `HOST:PORT` of each SRV record of `name`, whether or not its target resolves.
 #[doc(hidden)]
 pub async fn service_hosts(name: &str) -> Result<Vec<String>, ResolveError> {
-    let (_resolver, targets) = timeout(RESOLVE_TIMEOUT, query_service(name))
+    let (_resolver, targets) = timeout(LOOKUP_TIMEOUT, query_service(name))
         .await
         .map_err(|_| ResolveError::Timeout(name.to_owned()))??;
     let host = |(target, port): &(String, u16)| format!("{}:{port}", target.trim_end_matches('.'));

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::{OptionFuture, join, join_all, join3, try_join};
 use hstore_client::MemberRef;
+use hstore_client::dns::{LOOKUP_TIMEOUT, Resolver, await_lookup};
 use hstore_client::local::RunningNode;
+use hstore_client::tcp::Tcp;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, health};
 use hstore_term::Exit;
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
 use super::checks::validity_problem;
@@ -109,8 +110,11 @@ pub async fn gather(
 
 /// Returns an address at which the member responds, or else its first.
 async fn working_address(client: &Client, member: &MemberRef) -> String {
-    if member.addresses.len() > 1
-        && let Ok(direct) = client.only_member(member)
+    if member.addresses.len() == 1 {
+        return member.addresses[0].clone();
+    }
+    await_lookup(&member.addresses).await;
+    if let Ok(direct) = client.only_member(member)
         && direct
             .clone()
             .with_timeout(REQUEST_TIMEOUT)
@@ -128,6 +132,7 @@ async fn probe_endpoint(
     client: &Client,
     address: Address,
 ) -> Option<(Endpoint, Option<NodeFacts>)> {
+    await_lookup(&[&address]).await;
     let (identity, waiting) = match identify(client, &address)
         .await
         .map_err(|error| classify(&error))
@@ -354,29 +359,16 @@ fn examination(response: Result<ExamineResponse, Error>) -> Examination {
 /// Checks that the address resolves and accepts TCP connections.
 async fn probe_tcp(address: &Address) -> Result<(), Probe> {
     let host = address.host();
-    let lookup = timeout(CONNECT_TIMEOUT, lookup_host((host, address.port()))).await;
-    let resolved = lookup.map_err(|_| Probe::Unresolved("DNS lookup timed out".to_owned()))?;
-    let mut resolved = resolved
-        .map_err(|error| Probe::Unresolved(error.to_string()))?
-        .peekable();
-    if resolved.peek().is_none() {
-        return Err(Probe::Unresolved(format!("{host} has no address")));
+    // A remembered address would hide that the name no longer resolves.
+    let outcome = timeout(LOOKUP_TIMEOUT, Resolver::default().host(host).current()).await;
+    let outcome = outcome.map_err(|_| Probe::Unresolved("DNS lookup timed out".to_owned()))?;
+    outcome.map_err(|error| Probe::Unresolved(error.to_string()))?;
+    let connecting = Tcp::with_timeout(CONNECT_TIMEOUT).connect(host, address.port());
+    match connecting.await {
+        Ok(_open) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Probe::Refused),
+        Err(error) => Err(Probe::NoRoute(error.to_string())),
     }
-    let limit_ms = CONNECT_TIMEOUT.as_millis();
-    let mut probe = Probe::NoRoute(format!("connection timed out after {limit_ms} ms"));
-    let deadline = Instant::now() + CONNECT_TIMEOUT;
-    for target in resolved {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match timeout(remaining, TcpStream::connect(target)).await {
-            Ok(Ok(_open)) => return Ok(()),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                probe = Probe::Refused;
-            }
-            Ok(Err(error)) => probe = Probe::NoRoute(error.to_string()),
-            Err(_) => {}
-        }
-    }
-    Err(probe)
 }
 
 /// Classifies a request error that followed a successful TCP probe.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hstore_net::dial::Connector;
+use hstore_net::tcp::Tcp;
 use hstore_net::tls::Tls;
 use hstore_term::{CommandError, command_error};
 use tonic::transport::{Channel, Endpoint};
@@ -66,11 +67,13 @@ fn channel(source: &EtcdEndpoint, tls: Option<&Tls>) -> Result<Channel, CommandE
     // tonic dials without TLS, but a proxy may check the scheme of each request.
     let endpoint = parse(source.address.uri())?
         .origin(parse(source.to_string())?.uri().clone())
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
-    Ok(match tls.filter(|_| source.is_encrypted) {
-        Some(tls) => endpoint.connect_with_connector_lazy(Connector::new(Arc::new(tls.clone()))),
-        None => endpoint.connect_lazy(),
-    })
+    let Some(tls) = tls.filter(|_| source.is_encrypted) else {
+        let tcp = Arc::new(Tcp::with_timeout(CONNECT_TIMEOUT));
+        return Ok(endpoint.connect_with_connector_lazy(Connector::new(tcp)));
+    };
+    let connector = Connector::new(Arc::new(tls.clone())).after_lookup(&source.address);
+    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+    Ok(endpoint.connect_with_connector_lazy(connector))
 }

@@ -11,6 +11,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_net::dns::await_lookup;
 use hstore_net::tls::{Tls, describe_tls_error, is_plaintext, requires_tls};
 use hstore_term::{CommandError, command_error};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -32,6 +33,7 @@ pub(super) async fn check_endpoints(
     files: &TlsFiles,
 ) -> Result<(), CommandError> {
     let probes = endpoints.iter().map(|endpoint| async move {
+        await_lookup(&[&endpoint.address]).await;
         let result = match tls.filter(|_| endpoint.is_encrypted) {
             Some(tls) => timeout(PROBE_TIMEOUT, check_tls(endpoint, tls, files)).await,
             None => timeout(PROBE_TIMEOUT, check_plaintext(endpoint)).await,

@@ -41,7 +41,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["hstore-node", "hstore-proto", "hstore-term"],
     ),
     ("hstore-tls", &["hstore-net", "hstore-proto"]),
-    ("hstore-discovery", &["hstore-proto"]),
+    ("hstore-discovery", &["hstore-net", "hstore-proto"]),
     ("hstore-etcd-flags", &["hstore-term"]),
     ("hstore-encryption", &["hstore-storage", "hstore-term"]),
     (

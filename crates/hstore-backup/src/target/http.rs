@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream;
+use hstore_net::dns::await_lookup;
+use hstore_net::tcp::Tcp;
 use hstore_net::tls::Failure;
 use hstore_net::x509::Verifier;
 use http::header::{HOST, HeaderValue};
@@ -24,7 +26,6 @@ use object_store::client::{
     HttpResponse, HttpResponseBody, HttpService,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -88,7 +89,11 @@ impl HttpService for Pool {
         let upload_s = request.body().content_length() / BYTES_PER_SECOND_MIN;
         let limit = response_timeout(&request) + Duration::from_secs(upload_s as u64);
         Box::pin(async move {
-            timeout(limit, self.send(request))
+            let idle = self.take();
+            if idle.is_none() {
+                await_lookup(request.uri().host().as_slice()).await;
+            }
+            timeout(limit, self.send(idle, request))
                 .await
                 .map_err(timed_out)?
         })
@@ -96,9 +101,13 @@ impl HttpService for Pool {
 }
 
 impl Pool {
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(
+        &self,
+        idle: Option<Connection>,
+        mut request: HttpRequest,
+    ) -> Result<HttpResponse, HttpError> {
         let (uri, limit) = (request.uri().clone(), response_timeout(&request));
-        let mut connection = if let Some(connection) = self.take() {
+        let mut connection = if let Some(connection) = idle {
             connection
         } else {
             let connected = self.open(&uri).await;
@@ -157,8 +166,7 @@ impl Pool {
         let host = host.trim_matches(['[', ']']);
         let is_tls = uri.scheme_str() != Some("http");
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = TcpStream::connect((host, port)).await?;
-        stream.set_nodelay(true)?;
+        let stream = Tcp::default().connect(host, port).await?;
         if !is_tls {
             return start(stream).await;
         }

@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use hstore_client::MemberRef;
+use hstore_client::dns::await_lookup;
 use hstore_client::v1::{MemberStatus, Role, SettingChange};
 use hstore_client::{Client, Error, ErrorCode, KeyRange, Read, Revision};
 use hstore_term::output::eprint_line;
@@ -159,6 +160,7 @@ async fn fetch_hash(
     member: &MemberRef,
     revision: Revision,
 ) -> Result<Hash, Error> {
+    await_lookup(&member.addresses).await;
     let client = client.only_member(member)?;
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all, select_ok};
+use hstore_client::dns::await_lookup;
 use hstore_client::health::{self, ClusterHealth};
 use hstore_client::v1::ClusterDescription;
 use hstore_client::{Client, ErrorCode};
@@ -83,6 +84,7 @@ pub(super) async fn prefer_quorum(client: &Client, view: ClusterDescription) -> 
     let others = client.addresses().into_iter().enumerate();
     let others = others.filter(|(_, address)| *address != current);
     let requests = others.map(|(index, address)| async move {
+        await_lookup(&[&address]).await;
         let node = client.only(address).with_timeout(VIEW_TIMEOUT);
         Some((index, node.describe_with_stats().await.ok()?))
     });

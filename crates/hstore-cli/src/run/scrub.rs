@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use hstore_client::MemberRef;
+use hstore_client::dns::await_lookup;
 use hstore_client::v1::ScrubStatus;
 use hstore_client::{Client, Error, ErrorCode};
 use hstore_term::Exit;
@@ -80,6 +81,7 @@ async fn wait(scrubs: &mut [Scrub], shows_progress: bool) {
 
 impl Scrub {
     async fn begin(client: &Client, member: &MemberRef, only_status: bool) -> Scrub {
+        await_lookup(&member.addresses).await;
         // The scrub may make the member replace itself.
         let client = client.only_member(&member.or_successor());
         let status = match &client {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use hstore_client::MemberRef;
+use hstore_client::dns::await_lookup;
 use hstore_client::local::RunningNode;
 use hstore_client::v1::ClusterDescription;
 use hstore_runtime::data_dir::same_dir;
@@ -75,7 +76,11 @@ async fn confirm_quorum_loss(
             (status.member?, client),
         ))
     };
-    let found = join_all(targets.map(|target| timeout(limit, identify(target)))).await;
+    let found = join_all(targets.map(async |target| {
+        await_lookup(&target.member().map(|it| it.addresses).unwrap_or_default()).await;
+        timeout(limit, identify(target)).await
+    }));
+    let found = found.await;
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
     for (cluster, node) in found.into_iter().flatten().flatten() {
         clusters.entry(cluster).or_default().push(node);

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use hstore_cli::SavedContext;
 
 use hstore_client::{
-    AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Tls,
+    AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Race, Tls,
     local_tls_for,
 };
 use hstore_discovery::{Candidate, ResolveError};
@@ -93,17 +93,28 @@ pub(crate) async fn connect_member(member: &MemberRef) -> Result<AdminClient, Co
 async fn connect_at(member: &MemberRef, host: &str) -> Result<AdminClient, CommandError> {
     let mut last_error: CommandError =
         AdminError::unreachable(host, "the name resolves to no address").into();
-    for candidate in resolve_host(host).await? {
-        match connect_candidate(member, &candidate, host).await {
+    let candidates = resolve_host(host).await?;
+    let attempt = |candidate| Box::pin(connect_candidate(member, candidate, host));
+    let mut race = Race::new(candidates.iter().map(attempt).collect());
+    while let Some(result) = race.next().await {
+        match result {
             Ok(client) => return Ok(client),
             // The other address family usually just refuses the connection.
-            Err(_)
-                if last_error.code == ErrorCode::ClusterMismatch || is_no_response(&last_error) => {
-            }
+            Err(error) if specificity(&error) < specificity(&last_error) => {}
             Err(error) => last_error = error,
         }
     }
     Err(last_error)
+}
+
+/// Ranks the errors from the addresses of one name by how much they say about the node.
+fn specificity(error: &CommandError) -> u8 {
+    match error.code {
+        ErrorCode::ClusterMismatch => 3,
+        _ if is_no_response(error) => 1,
+        ErrorCode::Unreachable => 0,
+        _ => 2,
+    }
 }
 
 /// Like [`connect_member`], but waits until `deadline` for a node that hangs. A request that is sent to

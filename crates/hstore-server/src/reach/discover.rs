@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::dns::await_lookup;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
 use hstore_client::local::Registry;
 use hstore_client::{AdminClient, AdminError, MemberRef, Race};
@@ -205,6 +206,7 @@ pub(crate) async fn replace_names(
             addresses.push(host.to_owned());
             continue;
         };
+        await_lookup(&member.addresses).await;
         match timeout(LOCATE_TIMEOUT, Box::pin(connect_member(&member))).await {
             Ok(Ok(node)) => addresses.push(node.host),
             Ok(Err(error)) if error.code == ErrorCode::ClusterMismatch => return Err(error),

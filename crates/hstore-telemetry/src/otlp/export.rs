@@ -1,8 +1,11 @@
 //! Exports spans to a collector in batches.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_net::dial::Connector;
+use hstore_net::tcp::Tcp;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::client::Grpc;
@@ -40,6 +43,14 @@ pub fn endpoint(text: &str) -> Option<Endpoint> {
     (plain && matches!(uri.path(), "" | "/") && uri.query().is_none()).then_some(endpoint)
 }
 
+/// Adds HTTP's default port, because the dialer's is the client port of hstore.
+fn with_port(endpoint: &Endpoint) -> Endpoint {
+    let uri = endpoint.uri();
+    let host = uri.host().filter(|_| uri.port().is_none());
+    let explicit = host.and_then(|host| Endpoint::from_shared(format!("http://{host}:80")).ok());
+    explicit.unwrap_or_else(|| endpoint.clone())
+}
+
 /// Sends queued spans to a collector.
 #[derive(Debug)]
 pub struct Exporter {
@@ -50,12 +61,11 @@ pub struct Exporter {
 impl Exporter {
     /// Creates an exporter that connects on its first export.
     pub fn new(endpoint: &Endpoint, node: &str, cluster: &str, instance: u64) -> Exporter {
-        let endpoint = endpoint
-            .clone()
-            .connect_timeout(EXPORT_TIMEOUT)
-            .timeout(EXPORT_TIMEOUT);
+        // A lookup that outlasts an export continues, and serves the retry.
+        let connector = Connector::new(Arc::new(Tcp::with_timeout(EXPORT_TIMEOUT)));
+        let endpoint = with_port(endpoint).timeout(EXPORT_TIMEOUT);
         Exporter {
-            channel: endpoint.connect_lazy(),
+            channel: endpoint.connect_with_connector_lazy(connector),
             resource: Resource {
                 attributes: vec![
                     Attribute::text("service.name", "hstore"),

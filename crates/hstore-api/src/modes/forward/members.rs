@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::Address;
+use hstore_client::dns::await_lookup;
 use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -104,6 +105,7 @@ impl Members {
         let mut failures = Vec::new();
         for (position, member) in order {
             let (url, left) = (&member.url, member.state().left.clone());
+            await_lookup(&[url]).await;
             match timeout(TIMEOUT, Sender::open(url, &self.security, is_rpc, windows)).await {
                 Ok(Ok(sender)) => {
                     self.preferred.store(position, Ordering::Relaxed);
@@ -162,6 +164,9 @@ impl Members {
     async fn follow(&self, member: &Member) {
         let (mut connection, mut behind_since, mut is_left) = (None, None, false);
         loop {
+            if connection.is_none() {
+                await_lookup(&[&member.url]).await;
+            }
             let started_at = Instant::now();
             let result = timeout(TIMEOUT, self.has_leader(member, &mut connection)).await;
             // After any other failure, the member's connections close by themselves, or its URL

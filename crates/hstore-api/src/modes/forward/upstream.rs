@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt as _, TryFutureExt as _};
-use hstore_client::{Address, Tls, Wire};
+use hstore_client::{Address, Tls, Wire, tcp};
 use hstore_core::error::ErrorCode;
 use hstore_proto::{metadata, status};
 use hstore_tls::{Port, Security};
@@ -20,7 +20,6 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::uri::Authority;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -121,9 +120,7 @@ impl Sender {
             let is_http2 = is_rpc || stream.get_ref().1.alpn_protocol() == Some(b"h2");
             (Box::new(stream), is_http2)
         } else {
-            let stream = TcpStream::connect((url.host(), url.port())).await?;
-            stream.set_nodelay(true)?;
-            (Box::new(stream), is_rpc)
+            (Box::new(tcp::connect(url).await?), is_rpc)
         };
         let (protocol, connection) = if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());

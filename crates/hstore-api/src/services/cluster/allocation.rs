@@ -7,13 +7,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::Address;
+use hstore_client::dns::Resolver;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{Incarnation, NodeId};
 use hstore_core::peer_url::{host_port, is_url, uses_tls};
 use hstore_core::topology::Topology;
 use hstore_node::{Allocation, Roster};
 use hstore_proto::hstore::v1::AllocateNodeRequest;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -22,7 +23,7 @@ use crate::pipeline::authorize::require_root;
 use crate::pipeline::call::CallContext;
 use crate::services::peer_urls::PeerUrls;
 
-/// Shorter than the deadline of a joining node's request.
+/// Shorter than the deadline of a joining node's request. The lookup continues, for its retry.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn allocate(
@@ -93,10 +94,14 @@ async fn find_reservation(
     let resolved = join_all(lookups).await;
     let mut undecided = None;
     for ((node, address), sockets) in candidates.into_iter().zip(&resolved[1..]) {
-        if sockets.iter().any(|socket| resolved[0].contains(socket)) {
+        let (Some(sockets), Some(own_sockets)) = (sockets, &resolved[0]) else {
+            undecided = Some(address);
+            continue;
+        };
+        if sockets.iter().any(|socket| own_sockets.contains(socket)) {
             return Ok(Some(node));
         }
-        if roster.reserved[&node].learner && (sockets.is_empty() || resolved[0].is_empty()) {
+        if roster.reserved[&node].learner && (sockets.is_empty() || own_sockets.is_empty()) {
             undecided = Some(address);
         }
     }
@@ -106,7 +111,7 @@ async fn find_reservation(
         Some(address) if !members.any(|member| member.startup_name() == request.name) => {
             let text = "hstore: a peer address does not resolve";
             let detail = format!(
-                "cannot tell whether {own} is the learner that was added as {address}, because a \
+                "cannot tell whether {own} is the member that was added as {address}, because a \
                  name does not resolve. Advertise that address, or remove that member"
             );
             Err(with_remedy(ErrorCode::MembershipBusy, text, detail))
@@ -115,7 +120,12 @@ async fn find_reservation(
     }
 }
 
-async fn resolve(address: &str) -> Vec<SocketAddr> {
-    let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await;
-    resolved.into_iter().flatten().flatten().collect()
+/// Returns `None` while the lookup is still running, and no address if it has failed.
+async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
+    let Ok(address) = address.parse::<Address>() else {
+        return Some(Vec::new());
+    };
+    let lookup = Resolver::default().host(address.host());
+    let outcome = timeout(RESOLVE_TIMEOUT, lookup.current()).await.ok()?;
+    Some(outcome.map_or(Vec::new(), |record| record.with_port(address.port())))
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_client::describe_tls_error;
+use hstore_client::dns::await_lookup;
 use hstore_client::{MemberRef, Tls, dial_once};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
@@ -173,6 +174,7 @@ async fn connect(
     let target = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| unreachable(&address, &error))?;
     let connector = dial_once(tls.map(|tls| Arc::new(tls) as _));
+    await_lookup(&[&address]).await;
     let channel = match timeout(CONNECT_TIMEOUT, target.connect_with_connector(connector)).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Err(unreachable(&address, &error)),

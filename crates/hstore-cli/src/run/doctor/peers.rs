@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use futures::future::join_all;
+use hstore_client::dns::await_lookup;
 use hstore_client::local::RunningNode;
 use hstore_client::{Address, CLIENT_PORT, Client, ErrorCode};
 use tokio::net::TcpStream;
@@ -77,6 +78,7 @@ fn check_one_cluster(local: &[RunningNode]) -> Result<(), Failure> {
 /// The rest now belong to other clusters.
 async fn members(client: &Client, cluster_id: &str) -> Vec<Address> {
     let probes = client.addresses().into_iter().map(async |address| {
+        await_lookup(&[&address]).await;
         let node = client.separate().only(address.clone());
         (node.with_timeout(PROBE_TIMEOUT).probe().await, address)
     });

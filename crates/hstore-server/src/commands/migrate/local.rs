@@ -4,13 +4,14 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
+use hstore_client::dns::await_lookup;
+use hstore_client::tcp;
 use hstore_client::{Address, describe_tls_error};
 use hstore_doctor::{Code, certificate_expiry};
 use hstore_etcd_flags::{Invocation, Options, is_server_variable};
 use hstore_proto::etcdserverpb::Member;
 use hstore_term::{CommandError, ErrorCode, command_error};
 use hstore_tls::Security;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::dial::Dialer;
@@ -127,7 +128,8 @@ impl LocalMember {
 
     async fn dial_peer(&self, url: &str) -> io::Result<()> {
         let address: Address = url.parse().map_err(io::Error::other)?;
-        let plain = TcpStream::connect((address.host(), address.port()));
+        await_lookup(&[&address]).await;
+        let plain = tcp::connect(&address);
         match self.security.peer_dialer(url)? {
             Some(tls) => timeout(CONNECT_TIMEOUT, tls.connect(&address))
                 .await?

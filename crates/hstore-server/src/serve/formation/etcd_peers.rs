@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_client::{Address, Wire};
+use hstore_client::dns::await_lookup;
+use hstore_client::{Address, Wire, tcp};
 use hstore_etcd_snapshot::{Checksums, Summary};
 use hstore_tls::Security;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
@@ -168,6 +168,7 @@ impl Voter {
     }
 
     async fn responds(&self) -> bool {
+        await_lookup(&[&self.url]).await;
         let version = timeout(CHECK_INTERVAL, self.get("/version", String::new())).await;
         version
             .ok()
@@ -201,11 +202,7 @@ impl Voter {
         let address: Address = self.url.parse().ok()?;
         let stream: Box<dyn Wire> = match self.security.peer_dialer(&self.url).ok()? {
             Some(tls) => Box::new(tls.connect(&address).await.ok()?),
-            None => Box::new(
-                TcpStream::connect((address.host(), address.port()))
-                    .await
-                    .ok()?,
-            ),
+            None => Box::new(tcp::connect(&address).await.ok()?),
         };
         // The peer port serves these paths over HTTP/1, whichever protocol TLS has negotiated.
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))

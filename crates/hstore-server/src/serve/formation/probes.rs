@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hstore_api::{Takeover, TakeoverPhase};
 use hstore_client::AdminClient;
+use hstore_client::dns::await_lookup;
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{is_url, with_scheme};
 use hstore_term::CommandError;
@@ -281,6 +282,9 @@ impl Poller {
                 ))
             };
             let was_connected = connection.is_some();
+            if !was_connected {
+                await_lookup(&[&self.address]).await;
+            }
             let result = timeout(PROBE_TIMEOUT, self.probe(&mut connection)).await;
             let result = result.unwrap_or_else(timed_out);
             if result.is_err() && was_connected {

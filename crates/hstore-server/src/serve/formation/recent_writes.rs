@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
+use hstore_client::dns::await_lookup;
 use hstore_etcd_snapshot::{Checksums, Fingerprint, RecentWrites};
 use hstore_tls::Security;
 
@@ -64,6 +65,7 @@ impl Confirmation {
             .iter()
             .filter(|it| remaining.contains(&it.id));
         let cluster = etcd.summary.cluster_id;
+        let lookups = join_all(members.clone().map(|it| await_lookup(&it.client_urls)));
         let reads = members.cloned().map(|member| {
             let security = security.clone();
             async move {
@@ -79,6 +81,7 @@ impl Confirmation {
         });
         let reads = try_join_all(reads);
         Some(async move {
+            lookups.await;
             let recent = tokio::time::timeout(TIMEOUT, reads).await.ok()?.ok()?;
             Some(Confirmation {
                 earlier,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use hstore_client::UNKNOWN_CA_HINT;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Tls};
+use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_discovery::Candidate;
@@ -262,9 +262,16 @@ fn with_scheme_of(source: &str, address: &str) -> String {
 
 async fn connect_with(host: &str, tls: Option<&Tls>) -> Result<AdminClient, CommandError> {
     let mut last_error = AdminError::unreachable(host, "the name resolves to no address");
+    let mut attempts = Vec::new();
     for Candidate { host, address } in resolve_host(host).await? {
-        match AdminClient::connect_with(address, &host, tls, None).await {
+        attempts.push(async move { AdminClient::connect_with(address, &host, tls, None).await });
+    }
+    let mut race = Race::new(attempts);
+    while let Some(result) = race.next().await {
+        match result {
             Ok(client) => return Ok(client),
+            // A rejection says more than another address that is unreachable.
+            Err(_) if last_error.code != ErrorCode::Unreachable => {}
             Err(error) => last_error = error,
         }
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::dns::await_lookup;
 use hstore_core::id::{NodeId, Revision};
 use hstore_core::membership::Membership;
 use hstore_core::trust::TrustDocument;
@@ -126,6 +127,7 @@ async fn probe(security: &Security, own: &Identity, address: &str) -> Found {
                     let member = connect_peer(security, &node.peer_address).await.ok()?;
                     member.describe().await.ok()
                 };
+                await_lookup(&[&node.peer_address]).await;
                 let view = timeout(STEP_TIMEOUT, describe).await.ok().flatten();
                 if let Some(row) = view
                     .as_ref()
