@@ -146,7 +146,7 @@ fn peer_behind_an_http1_proxy_is_explained() {
 }
 
 /// Returns the flags of a member whose peer certificate names only `hosts`.
-fn with_peer_tls(world: &World, hosts: &[&str]) -> String {
+pub(crate) fn with_peer_tls(world: &World, hosts: &[&str]) -> String {
     Authority::new(world, "ca").sign(world, "peer", hosts, false);
     format!(
         "--peer-cert-file {0}/peer.pem --peer-key-file {0}/peer.key --peer-trusted-ca-file {0}/ca.pem \

@@ -68,6 +68,7 @@ mod logs;
 mod management;
 mod manual;
 mod migrate_check;
+mod name_servers;
 mod overload;
 mod ownership;
 mod parse_errors;
