@@ -23,6 +23,11 @@ pub(crate) struct LeaderCheck {
 impl LeaderCheck {
     /// Gives up leadership when another node would serve the cluster better. Runs until the node stops.
     pub(crate) async fn run(self) {
+        // Examining a successor can take seconds, which must not delay stepping down.
+        futures::future::join(self.check_quorum(), self.check_fitness()).await;
+    }
+
+    async fn check_quorum(&self) {
         let timing = self.consensus.timing();
         let mut changes = self.consensus.changes();
         let mut quorum_lost: Option<Instant> = None;
@@ -36,7 +41,6 @@ impl LeaderCheck {
             if state.quorum {
                 quorum_lost = None;
                 if state.membership.is_voter(self.consensus.node()) {
-                    self.transfer_if_unfit().await;
                     self.transfer_if_poorly_connected(&state.membership).await;
                 } else {
                     self.transfer_to_voter(&state.membership).await;
@@ -69,12 +73,25 @@ impl LeaderCheck {
         }
     }
 
-    async fn transfer_if_unfit(&self) {
-        let fitness = &self.consensus.fitness;
-        if fitness.is_poorly_linked.load(Ordering::Relaxed) {
-            let _retried = self.transfers.hand_over(Reason::FaultyLinks).await;
-        } else if fitness.is_short_of_memory.load(Ordering::Relaxed) {
-            let _retried = self.transfers.hand_over(Reason::Memory).await;
+    async fn check_fitness(&self) {
+        let (fitness, timing) = (&self.consensus.fitness, self.consensus.timing());
+        let mut changes = self.consensus.changes();
+        loop {
+            if !self.consensus.is_leader() {
+                changes.next().await;
+                continue;
+            }
+            let reason = if fitness.is_poorly_linked.load(Ordering::Relaxed) {
+                Reason::FaultyLinks
+            } else if fitness.is_short_of_memory.load(Ordering::Relaxed) {
+                Reason::Memory
+            } else {
+                sleep(timing.leader_check).await;
+                continue;
+            };
+            let _retried = self.transfers.hand_over(reason).await;
+            // Each examination costs the successor a sync.
+            sleep(timing.lease).await;
         }
     }
 
