@@ -4,7 +4,7 @@
 //! the alarm.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use hstore_core::alarm::{Alarm, AlarmKind};
 use hstore_core::id::{NodeId, Revision};
@@ -27,6 +27,8 @@ pub(crate) struct Capacity {
     pub(crate) has_strict_quota: AtomicBool,
     /// See `background::index_budget`.
     pub(crate) is_index_full: AtomicBool,
+    /// See `background::small_voter`.
+    pub(crate) index_peak_bytes: AtomicUsize,
     /// Wakes the quota task.
     pub(crate) changed: Notify,
     /// Wakes the compaction task.
@@ -43,6 +45,7 @@ impl Capacity {
             monitor: monitor.clone(),
             disk_space: Mutex::default(),
             has_strict_quota: AtomicBool::new(false),
+            index_peak_bytes: AtomicUsize::new(0),
             is_index_full: AtomicBool::new(false),
             changed: Notify::new(),
             wake_compaction: Notify::new(),

@@ -4,26 +4,26 @@
 //! Invariants:
 //! - No history is compacted until the index has exceeded its budget.
 //! - A member that does not vote never affects the cluster.
-//! - A voter with less memory than a majority never compacts. It raises the alarm only if the quorum
-//!   needs it, and refuses entries before they exhaust its memory.
+//! - A voter with less memory than a majority never compacts, and raises the alarm only if the quorum
+//!   needs it. `small_voter` protects it instead.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hstore_core::id::{NodeId, Revision};
-use hstore_core::membership::Membership;
+use hstore_core::id::Revision;
 use hstore_core::settings::SettingKey;
 use hstore_storage::store::IndexUsage;
 use tokio::time::{Instant, sleep};
 
 use super::auto_compaction;
+use super::small_voter::{MemoryGuard, Role};
 use crate::capacity::Capacity;
 use crate::capacity::{Verdict, quota_verdict};
 use crate::local_member::LocalMember;
 use crate::peer::Monitor;
 use crate::propose::InternalProposer;
-use crate::raft::{Consensus, Quorum as _};
+use crate::raft::Consensus;
 
 /// Long keys can add several MiB in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,10 +37,8 @@ const DIVISORS: [i64; 3] = [4, 2, 1];
 /// How long the watchers of all members get to read a large delete, if memory allows.
 const DELETE_GRACE: Duration = Duration::from_mins(5);
 
-/// The shares of its budget at which a small voter's index stops the writes if the quorum needs that
-/// voter, and at which the voter stops following.
+/// The share of its budget at which a small voter's index stops the writes, if the quorum needs it.
 const ALARM_PERCENT: usize = 125;
-const REFUSAL_PERCENT: usize = 150;
 
 pub(crate) struct IndexBudget {
     pub(crate) consensus: Consensus,
@@ -55,10 +53,12 @@ impl IndexBudget {
     pub(crate) async fn run(self) {
         let (max, mut policy) = (self.local.config.index_bytes_max, Policy::default());
         let mut role = Role::Learner;
+        let mut guard =
+            MemoryGuard::new(&self.consensus, &self.local, &self.monitor, &self.capacity);
         loop {
             let usage = self.consensus.store().index_usage();
             let did_decide = role.decides();
-            role = self.role();
+            role = guard.role();
             if role.decides() != did_decide {
                 policy = Policy::default();
             }
@@ -74,7 +74,8 @@ impl IndexBudget {
                     "the key index exceeds its memory budget; give this node more memory, or delete keys and compact"
                 );
             }
-            let is_out_of_memory = self.update_fitness(role, policy.is_full, usage.bytes);
+            let is_out_of_memory = guard.update_fitness(role, policy.is_full, usage.bytes);
+            guard.update_peak(&usage).await;
             let stops_writes = policy.is_full
                 && match role {
                     Role::Voter => true,
@@ -111,97 +112,12 @@ impl IndexBudget {
         }
     }
 
-    fn role(&self) -> Role {
-        let memory_of = |node| Some(self.monitor.report(node)?.memory_bytes);
-        let state = self.local.leader_state.borrow();
-        Role::of(
-            self.consensus.node(),
-            self.local.config.memory_bytes,
-            &state.membership,
-            memory_of,
-        )
-    }
-
-    /// Keeps a small voter from leading and from running out of memory. Returns whether it refuses
-    /// entries.
-    fn update_fitness(&self, role: Role, is_full: bool, bytes: usize) -> bool {
-        let fitness = &self.consensus.fitness;
-        let is_short = is_full && matches!(role, Role::Small { .. });
-        fitness
-            .is_short_of_memory
-            .store(is_short, Ordering::Relaxed);
-        let is_too_large =
-            |bytes| bytes / REFUSAL_PERCENT > self.local.config.index_bytes_max / 100;
-        let was_out = self.consensus.is_out_of_memory();
-        // Deletes and compactions follow the refused entries, so only the leader's index shows them.
-        let leader = self
-            .consensus
-            .leader()
-            .and_then(|it| self.monitor.report(it));
-        let is_out = is_short
-            && is_too_large(bytes)
-            && leader.map_or(was_out, |it| is_too_large(it.index_bytes as usize));
-        fitness.is_out_of_memory.store(is_out, Ordering::Relaxed);
-        match (was_out, is_out) {
-            (false, true) => tracing::error!(
-                "this member has too little memory for the cluster's keys, and stops following the leader; give it as much as the other voters"
-            ),
-            (true, false) => tracing::info!("following the leader again"),
-            _ => {}
-        }
-        is_out
-    }
-
     fn has_default_retention(&self) -> bool {
         let settings = self.consensus.store().settings();
         self.local.config.has_default_retention
             && settings
                 .effective(self.consensus.node(), SettingKey::AutoCompaction)
                 .is_none()
-    }
-}
-
-/// The say that a member's budget has in the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    /// Every majority includes a voter that has about this much memory, or less.
-    Voter,
-    /// A majority may have more memory. The voter is needed unless such a majority responds.
-    Small {
-        is_needed: bool,
-    },
-    Learner,
-}
-
-impl Role {
-    /// `memory_of` returns a peer's memory if it responds, which is 0 if it has no limit.
-    ///
-    /// A peer that does not respond counts as large, so that its restart costs no history.
-    fn of(
-        own: NodeId,
-        own_bytes: Option<u64>,
-        membership: &Membership,
-        memory_of: impl Fn(NodeId) -> Option<u64>,
-    ) -> Role {
-        if !membership.is_voter(own) {
-            return Role::Learner;
-        }
-        let Some(own_bytes) = own_bytes else {
-            return Role::Voter;
-        };
-        let is_larger = |bytes: u64| bytes == 0 || bytes / 10 * 9 > own_bytes;
-        if membership.is_quorum(|it| it != own && memory_of(it).is_none_or(is_larger)) {
-            let has_majority =
-                membership.is_quorum(|it| it != own && memory_of(it).is_some_and(is_larger));
-            return Role::Small {
-                is_needed: !has_majority,
-            };
-        }
-        Role::Voter
-    }
-
-    fn decides(self) -> bool {
-        self == Role::Voter
     }
 }
 
@@ -302,28 +218,6 @@ mod tests {
             };
             let actual = policy.update(&usage, 100, may_compact).unwrap_or_default();
             assert_eq!((actual.0, policy.is_full), (target, is_full), "{step:?}");
-        }
-    }
-
-    #[test]
-    fn voter_is_small_only_if_a_majority_may_have_more_memory() {
-        let small = |is_needed| Role::Small { is_needed };
-        // The first voter has 100 bytes of memory.
-        for (peers, expected) in [
-            (&[][..], Role::Voter),
-            (&[Some(400)], Role::Voter),
-            (&[Some(105), Some(105)], Role::Voter),
-            (&[Some(100), Some(400)], Role::Voter),
-            (&[Some(100), None], Role::Voter),
-            (&[Some(400), Some(0)], small(false)),
-            (&[Some(400), None], small(true)),
-            (&[Some(100), Some(400), Some(400), Some(400)], small(false)),
-        ] {
-            let ids: Vec<u64> = (1..=1 + peers.len() as u64).collect();
-            let memory_of = |node: NodeId| peers[node.0 as usize - 2];
-            let membership = crate::testing::voters(1, &ids);
-            let role = Role::of(NodeId(1), Some(100), &membership, memory_of);
-            assert_eq!(role, expected, "{peers:?}");
         }
     }
 

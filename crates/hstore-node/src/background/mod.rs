@@ -20,6 +20,7 @@ pub(crate) mod reconciler;
 pub(crate) mod recovery;
 mod renewal_log;
 pub(crate) mod slow_links;
+mod small_voter;
 pub(crate) mod stall;
 pub(crate) mod storage;
 pub(crate) mod topology;

@@ -72,12 +72,15 @@ pub(crate) struct Report {
     /// The peers that respond to its probes, but fail its test of the link.
     #[prost(uint64, repeated, tag = "36")]
     pub(crate) faulty_links: Vec<u64>,
-    /// The size of its key index. Absent before release 0.5.0.
-    #[prost(uint64, tag = "37")]
-    pub(crate) index_bytes: u64,
+    /// The largest key index that its snapshot and log lead through. Absent before release 0.5.0.
+    #[prost(uint64, optional, tag = "37")]
+    pub(crate) index_peak_bytes: Option<u64>,
     /// Whether its entries or forwarded writes have just stalled, so that its peers test their links.
     #[prost(bool, tag = "38")]
     pub(crate) has_stalled: bool,
+    /// Whether it refuses replication until the leader's `index_peak_bytes` falls.
+    #[prost(bool, tag = "39")]
+    pub(crate) is_out_of_memory: bool,
 }
 
 /// A member's use of its disk and its quota.

@@ -74,10 +74,10 @@ impl Consensus {
         let result = match response {
             _ if self.is_fenced() => return Err(fenced()),
             // A full node tracks the leader, but must not count towards its quorum.
-            Ok(_) if self.disk.is_blocked() => {
+            Ok(_) if self.disk.is_blocked() || self.is_out_of_memory() => {
                 return Err(Rejection::new(
                     ErrorCode::DiskFull,
-                    "this member's disk is full",
+                    "this member's disk or memory is full",
                 ));
             }
             Err(AppendError::Conflict { .. }) => {

@@ -101,6 +101,11 @@ impl Consensus {
         Ok(keep_from == tail)
     }
 
+    /// Returns the index of the last entry that the log no longer has, or 0.
+    pub(crate) fn purged_index(&self) -> u64 {
+        self.log.bounds().0.map_or(0, |purged| purged.index.0)
+    }
+
     /// Returns whether this node leads a member that lacks entries of the newest snapshot.
     pub(crate) fn has_lagging_follower(&self) -> bool {
         let covered = self.snapshots.last_log_id().map_or(0, |id| id.index.0);

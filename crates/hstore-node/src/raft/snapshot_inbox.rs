@@ -178,6 +178,9 @@ impl SnapshotInbox {
         loop {
             let received = partial.receiver.received_bytes();
             self.record_progress(received);
+            if consensus.is_out_of_memory() {
+                return Err("this member has too little memory for it".to_owned());
+            }
             if received >= partial.len {
                 break;
             }

@@ -1,5 +1,7 @@
 //! Responds to probes.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use hstore_core::id::NodeId;
 use hstore_core::version::ClusterVersion;
@@ -24,6 +26,7 @@ impl Shared {
             links.clear();
         }
         let rollback_window = self.files.history.lock().rollback_window;
+        let index_peak_bytes = self.capacity.index_peak_bytes.load(Ordering::Relaxed);
         encode(&Report {
             version: ClusterVersion::SUPPORTED.0,
             links: links.into_iter().map(|peer| peer.0).collect(),
@@ -44,7 +47,8 @@ impl Shared {
                 .map(|peer| peer.0)
                 .collect(),
             has_stalled: self.monitor.has_stalled(),
-            index_bytes: self.store().index_usage().bytes as u64,
+            index_peak_bytes: Some(index_peak_bytes.max(self.store().index_usage().bytes) as u64),
+            is_out_of_memory: self.consensus.is_out_of_memory(),
             is_caught_up: Some(self.members.is_caught_up()),
             applied: self.consensus.applied().borrow().index().0,
         })

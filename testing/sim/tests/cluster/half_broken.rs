@@ -182,6 +182,13 @@ fn failed_transfer_is_not_repeated() {
     });
 }
 
+async fn write_keys(node: &Node, count: u64) {
+    for n in 0..count {
+        let key = format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        write(node, &key, "v").await.unwrap();
+    }
+}
+
 #[test]
 fn small_voter_stops_following_and_returns_after_a_compaction() {
     run(6, async |world| {
@@ -189,10 +196,7 @@ fn small_voter_stops_following_and_returns_after_a_compaction() {
         world.kill(2).await;
         world.shrink_memory(2, 20_000);
         let small = world.start(2).await;
-        for n in 0..1_500_u64 {
-            let key = format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            write(&nodes[0], &key, "v").await.unwrap();
-        }
+        write_keys(&nodes[0], 1_500).await;
         let status = nodes[0].status();
         assert_eq!(
             (status.store.compacted, status.alarms.len()),
@@ -215,6 +219,45 @@ fn small_voter_stops_following_and_returns_after_a_compaction() {
         })
         .await;
         assert_eq!(read_all(&small).await.len(), 1);
+        // The log would have led its index through the peak.
+        assert!(small.snapshot_progress() > 0);
+    });
+}
+
+#[test]
+fn small_voter_that_was_absent_does_not_load_a_large_index() {
+    run(6, async |world| {
+        let nodes = world.cluster(3).await;
+        world.kill(2).await;
+        write_keys(&nodes[0], 1_500).await;
+        world.shrink_memory(2, 20_000);
+        let small = world.start(2).await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(small.check_lag().is_err());
+        assert!(small.status().store.revision.0 < 500);
+    });
+}
+
+#[test]
+fn small_voter_raises_no_alarm_for_a_link_that_the_quorum_does_not_need() {
+    run(6, async |world| {
+        let nodes = world.cluster(3).await;
+        write_keys(&nodes[0], 1_000).await;
+        world.kill(2).await;
+        let usage = nodes[0].usage();
+        let index = usage
+            .iter()
+            .find(|it| it.limit.name == hstore_core::capacity::INDEX.name)
+            .unwrap();
+        world.shrink_memory(2, index.used as usize * 100 / 135);
+        let small = world.start(2).await;
+        wait_for("the member is short", || small.is_short_of_memory()).await;
+        world.net.cut(&world.address(2), &[&world.address(1)]);
+        for _ in 0..100 {
+            write(&nodes[0], "k", "v").await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert!(small.check_lag().is_ok());
     });
 }
 
