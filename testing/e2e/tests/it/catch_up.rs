@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_links::{Addresses, LinkFault, Proxy, between};
+use tokio::runtime::Runtime;
 
-use crate::harness::{Node, World, assert_contains, poll, until};
+use crate::harness::{Node, World, assert_contains, members, poll, until, wait_for};
 
 /// Flags that trigger frequent snapshots.
 pub(crate) const SMALL_LOG: &str = "--snapshot-log-bytes 1MiB";
@@ -147,4 +149,22 @@ fn a_member_whose_join_was_interrupted_starts_without_the_join_host() {
     let first = world.start("n1", "");
     first.await_voters(2);
     second.await_voters(2);
+}
+
+#[test]
+fn promoted_node_serves_although_its_join_host_never_confirms_it() {
+    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let addresses = world.reserve("n1", || Addresses::take(1, true).unwrap());
+    let added = runtime.block_on(async { proxy.add_node(1, &addresses) });
+    added.unwrap();
+    // Only the client port is behind the proxy. The delay keeps the confirmation back until the cut.
+    let _founder = world.start("n1", &format!("--advertise-peer {}", addresses.peer));
+    let delay = LinkFault::Delay(Duration::from_millis(100));
+    proxy.links().add_rule(between(&[1], &[0]), delay);
+    let joiner = world.launch("n2", format!("join {}", addresses.client_told));
+    wait_for("the node is a learner", || {
+        members(&addresses.client.to_string()).is_some_and(|it| it.len() == 2)
+    });
+    proxy.links().add_rule(between(&[1], &[0]), LinkFault::Cut);
+    joiner.ready().put("key", "value");
 }

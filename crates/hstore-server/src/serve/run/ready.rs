@@ -12,7 +12,7 @@ use hstore_core::membership::Membership;
 use hstore_core::peer_url::{is_url, with_scheme};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use hstore_core::version::ClusterVersion;
-use hstore_node::{JoinProgress, Stage};
+use hstore_node::{JoinProgress, Node, Stage};
 use hstore_runtime::data_dir;
 use hstore_telemetry::logging;
 use hstore_term::CommandError;
@@ -36,6 +36,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to retry if the name is taken. It may still belong to a node that just lost its disk,
 /// usually a previous incarnation of this one.
 const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a new voter waits for a join host to confirm its promotion.
+const PROMOTION_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for one attempt to announce new addresses to the cluster.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -173,7 +176,11 @@ async fn join_cluster(server: &mut RunningServer, progress: Progress) -> Result<
         let member = server.to_proto_member();
         let hosts = server.join.as_mut().expect("a joining node has join hosts");
         let node = server.node.clone();
-        match join::become_member(member, hosts, progress, move || node.snapshot_progress()).await {
+        let result = tokio::select! {
+            result = join::become_member(member, hosts, progress, || node.snapshot_progress()) => result,
+            () = promoted_unannounced(&node) => Ok(()),
+        };
+        match result {
             Ok(()) => break,
             Err(error) if error.code == ErrorCode::InvalidArgument && server.name_is_generated => {
                 let Some(name) = another_name(server).await else {
@@ -202,6 +209,17 @@ async fn join_cluster(server: &mut RunningServer, progress: Progress) -> Result<
     server.record.joining_peers = false;
     write_record(server);
     Ok(())
+}
+
+/// Completes once the node has been a voter for so long that its join hosts must have failed. They
+/// may all be gone, while the members that joined since have a quorum.
+async fn promoted_unannounced(node: &Node) {
+    // A joint membership can still be reverted.
+    let is_promoted = |it: Membership| it.is_voter(node.id()) && !it.is_joint();
+    while !is_promoted(node.roster().membership) {
+        sleep(join::RETRY_DELAY).await;
+    }
+    sleep(PROMOTION_REPORT_TIMEOUT).await;
 }
 
 /// Finishes a join that was interrupted after the node became a learner. It uses the peer protocol,
