@@ -79,6 +79,13 @@ impl MemoryCgroup {
         Cluster::start(system, Layout::local(1), false, &[], &dir).await
     }
 
+    /// Returns a command that joins the cgroup, and then runs its further arguments.
+    pub(crate) fn wrapper(&self) -> Vec<String> {
+        let members = self.path.join("cgroup.procs").display().to_string();
+        let script = r#"echo $$ > "$0" && exec "$@""#;
+        vec!["sh".into(), "-c".into(), script.into(), members]
+    }
+
     /// Returns whether the kernel has killed a process for exceeding the limit.
     pub(crate) fn has_oom_kills(&self) -> bool {
         let name = match self.version {

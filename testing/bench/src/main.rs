@@ -30,6 +30,7 @@ mod document;
 mod etcd;
 mod generator;
 mod grpc;
+mod half_broken;
 mod isolation;
 mod kubernetes;
 mod latency;
@@ -97,6 +98,10 @@ fn benchmarks() -> Vec<Benchmark> {
         Benchmark::without_server("count", count::run)
             .about("Compare the instruction counts of the microbenchmarks with docs/counts.txt")
             .released_as(&["count"]),
+        Benchmark::new("half-broken", half_broken::measure)
+            .about("Compare the service while a name server, disk, link or member is half broken")
+            .with(&[Stores, WholeSeconds("30", 600), Unpublished])
+            .configured_by(half_broken::configure),
         Benchmark::new("idle", capacity::measure_idle)
             .about("Measure the bytes that three idle nodes with leases write in a minute")
             .with(&[Stores, Unpublished])

@@ -5,10 +5,12 @@
 //! - Only a full run of this tree's server updates a document.
 
 use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use hstore_harness::{interrupt, shell, tools};
 use tempfile::TempDir;
 
@@ -33,6 +35,9 @@ pub(crate) struct Setup {
     /// Skip the build and use the optimized binaries next to this executable.
     #[arg(long, hide = true)]
     built: bool,
+    /// This process has a network namespace of its own.
+    #[arg(long, hide = true)]
+    isolated: bool,
 }
 
 /// The common settings of one benchmark. Those that its row does not list are zero.
@@ -47,6 +52,8 @@ pub(crate) struct Runner {
     pub(crate) section: Option<(&'static str, &'static str)>,
     /// A further program to build next to this one.
     pub(crate) tool: Option<&'static str>,
+    /// Whether the benchmark creates links, and so must leave the host's network.
+    pub(crate) needs_own_network: bool,
     /// The command that repeats the benchmark.
     pub(crate) command: String,
     /// The list items that precede the result. `run` sets them.
@@ -82,6 +89,15 @@ impl Runner {
             }
             // An unoptimized load generator would be the bottleneck.
             return shell::rebuild_and_exec("dist", setup.server.is_none());
+        }
+        if self.needs_own_network && !setup.isolated {
+            let mut command = Command::new("unshare");
+            command.arg("--net").arg(std::env::current_exe()?);
+            let error = command
+                .args(std::env::args_os().skip(1))
+                .arg("--isolated")
+                .exec();
+            return Err(error).context("cannot start `unshare`; install util-linux");
         }
         if setup.output.is_some() || (setup.server.is_some() && !setup.publish) {
             self.section = None;
