@@ -1,7 +1,7 @@
 //! Limits the bytes of a transfer that are in flight to a peer (ADR 0035).
 //!
 //! TCP alone fills the queue in front of a slow link, and heartbeats then wait behind seconds of
-//! data. The window grows until the round trip exceeds that usual on the idle link by [`QUEUE_TARGET`].
+//! data. The window grows until the round trip is [`QUEUE_TARGET`] above that of the idle link.
 //!
 //! Invariant: the peer sends one receipt for each fragment, in order. It also covers the bytes
 //! that were sent before that fragment.
@@ -38,8 +38,8 @@ struct Fragment {
     bytes: usize,
     /// The bytes in flight once it was sent.
     in_flight_bytes: usize,
-    /// The bytes of the fragments that were in flight ahead of it.
-    queued_bytes: usize,
+    /// Whether it was sent on an idle link, or within the smallest window.
+    is_unloaded: bool,
 }
 
 pub(crate) struct Window {
@@ -84,14 +84,15 @@ impl Window {
 
     pub(crate) fn on_fragment(&mut self, bytes: usize) {
         // Earlier messages may have arrived long ago, so they say nothing about the rate.
-        let (queued_bytes, in_flight_bytes) = (self.in_flight_bytes, self.in_flight_bytes + bytes);
+        let in_flight_bytes = self.in_flight_bytes + bytes;
+        let is_unloaded = self.fragments.is_empty() || self.limit_bytes == LIMIT_BYTES_MIN;
         let bytes = bytes + std::mem::take(&mut self.unconfirmed_bytes);
         self.in_flight_bytes += bytes;
         self.fragments.push_back(Fragment {
             sent_at: Instant::now(),
             bytes,
             in_flight_bytes,
-            queued_bytes,
+            is_unloaded,
         });
     }
 
@@ -104,8 +105,9 @@ impl Window {
         // connection, and shares only the queue.
         let latency = fragment.sent_at.elapsed().max(Duration::from_micros(1));
         let round_trip = heartbeat.map_or(latency, |it| it.min(latency));
-        // The smallest window cannot cause much delay, so the route or other traffic does.
-        if fragment.queued_bytes < LIMIT_BYTES_MIN {
+        // The smallest window cannot cause much delay, so the route or other traffic does. A saturated
+        // link yields no such samples, but must still notice that its route has become faster.
+        if fragment.is_unloaded || round_trip + 2 * QUEUE_TARGET < self.baseline.usual() {
             self.baseline.record(round_trip);
         }
         let limit_max = (self.baseline.usual().as_micros() as usize * BYTES_PER_MICROSECOND_MAX)

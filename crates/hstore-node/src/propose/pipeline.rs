@@ -20,6 +20,9 @@ const PROBE_INTERVAL_ROUND_TRIPS: u32 = 300;
 /// The least duration of that measurement. It renews all samples of a fast disk.
 const PROBE_TIME: Duration = Duration::from_millis(50);
 
+/// Batches that are submitted within this time may share a sync, and then delay each other.
+const BURST_TIME: Duration = Duration::from_millis(1);
+
 pub(super) const WINDOW_MIN: u64 = 64 * 1024;
 const WINDOW_MAX: u64 = 32 * 1024 * 1024;
 
@@ -40,6 +43,8 @@ pub(super) struct Pipeline {
     cost: u64,
     window: u64,
     baseline: Baseline,
+    /// When the batches in flight last outgrew the smallest window, unless they fit in it again.
+    loaded_since: Option<Instant>,
     /// When the baseline is next measured.
     probe_at: Instant,
     /// Set while the window is closed for that.
@@ -76,6 +81,7 @@ impl Pipeline {
             cost: 0,
             window: WINDOW_MIN,
             baseline: Baseline::default(),
+            loaded_since: None,
             probe_at: Instant::now(),
             probe_until: None,
         }
@@ -113,13 +119,15 @@ impl Pipeline {
         self.overlap.on_start(round_trip);
         // A proposal cannot be split, so the last one of a batch may exceed any window.
         let is_unloaded = self.cost < WINDOW_MIN && (proposals == 1 || cost <= 2 * WINDOW_MIN);
+        let sent_at = Instant::now();
+        self.loaded_since = (!is_unloaded).then(|| self.loaded_since.unwrap_or(sent_at));
         self.batches += 1;
         self.cost += cost;
         Submission {
             cost,
             load: self.cost,
             is_unloaded,
-            sent_at: Instant::now(),
+            sent_at,
         }
     }
 
@@ -152,7 +160,8 @@ impl Pipeline {
 
     fn update_baseline(&mut self, submission: &Submission, latency: Duration) {
         let now = Instant::now();
-        if submission.is_unloaded {
+        let began_burst = |at: Instant| at < submission.sent_at + BURST_TIME;
+        if submission.is_unloaded && !self.loaded_since.is_some_and(began_burst) {
             self.baseline.record(latency);
             let interval = PROBE_INTERVAL_ROUND_TRIPS * self.baseline.usual();
             self.probe_at = now + PROBE_INTERVAL_MIN.max(interval);
