@@ -68,6 +68,7 @@ impl Followers {
     pub(super) fn release_before(&self, index: u64) {
         for follower in self.0.lock().values().filter_map(Weak::upgrade) {
             follower.state.lock().first_retained = index;
+            follower.wake.notify_one();
         }
     }
 

@@ -202,21 +202,30 @@ impl Client {
         })
     }
 
-    async fn connect(&mut self, vote: Vote) -> Result<AppendConnection, RpcError> {
-        let ttl = self.network.connect_timeout;
-        let directory = self.network.rpc.directory();
-        let connecting = directory.connect(self.target, Class::Append);
-        match timeout_at(Instant::now() + ttl, connecting).await {
-            Ok(Ok(duplex)) => Ok(AppendConnection::new(
+    /// Opens the connection of a stream. Gives up early if that stream keeps the log from being purged.
+    async fn connect(&mut self, vote: Vote, pacer: &Pacer) -> Result<AppendConnection, RpcError> {
+        let (start, directory) = (Instant::now(), self.network.rpc.directory());
+        let purge_waits = async {
+            while !pacer.delays_purge() {
+                pacer.changed().await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = directory.connect(self.target, Class::Append) => Some(result),
+            _ = timeout_at(start + self.network.connect_timeout, purge_waits) => None,
+        };
+        match result {
+            Some(Ok(duplex)) => Ok(AppendConnection::new(
                 duplex,
                 self.network.rpc.clone(),
                 self.target,
                 self.network.lineage.chain(vote.leader_id),
             )),
-            Ok(Err(error)) => Err(unreachable(&error)),
-            Err(_elapsed) => {
+            Some(Err(error)) => Err(unreachable(&error)),
+            None => {
                 self.has_timed_out = true;
-                Err(self.timeout(ttl))
+                Err(self.timeout(start.elapsed()))
             }
         }
     }
@@ -440,7 +449,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let pacer = Pacer::new(self.target, self.network.followers.clone(), first);
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connect(empty.vote).await?,
+                None => self.connect(empty.vote, &pacer).await?,
             };
             if needs_probe && let Err(rejection) = self.probe(&mut connection, &empty).await? {
                 return Ok(futures::stream::iter([Ok(Err(rejection))]).boxed());

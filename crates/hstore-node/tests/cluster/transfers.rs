@@ -143,7 +143,6 @@ async fn unreachable_follower_holds_little_log_and_no_segments() {
         for round in 0..2 * KEYS {
             update(&leader, round).await;
             let (log, segments) = (leader.status().log_bytes, hosts[0].bytes(SEGMENTS));
-            // A purge also waits until the last request to the follower has timed out.
             assert!(log < DATA_BYTES, "{log} at {round}");
             assert!(segments < DATA_BYTES * 3 / 2, "{segments} at {round}");
         }
