@@ -103,7 +103,9 @@ impl IndexBudget {
             if usage.is_sweeping && usage.bytes > max {
                 self.capacity.wake_compaction.notify_one();
             }
-            sleep(if usage.bytes > max / 4 {
+            // A small voter may be about to receive the leader's whole index.
+            let is_at_risk = usage.bytes > max / 4 || matches!(role, Role::Small { .. });
+            sleep(if is_at_risk {
                 POLL_INTERVAL
             } else {
                 SLOW_POLL_INTERVAL

@@ -231,8 +231,16 @@ fn small_voter_that_was_absent_does_not_load_a_large_index() {
         world.kill(2).await;
         write_keys(&nodes[0], 1_500).await;
         world.shrink_memory(2, 20_000);
+        // An index that fills a real member's memory also takes seconds to arrive.
+        let link = LinkSpec {
+            bytes_per_second: 30_000,
+            queue: Duration::from_millis(100),
+            round_trip: Duration::from_millis(2),
+            loss_percent: 0,
+        };
+        world.net.set_link(&world.address(2), link);
         let small = world.start(2).await;
-        sleep(Duration::from_secs(5)).await;
+        sleep(Duration::from_secs(20)).await;
         assert!(small.check_lag().is_err());
         assert!(small.status().store.revision.0 < 500);
     });
