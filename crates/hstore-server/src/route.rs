@@ -48,7 +48,12 @@ pub(crate) fn source_ip(
 /// Returns whether `host` is an address of this machine.
 pub(crate) fn is_local(host: &str) -> bool {
     let mut all = addresses(&[host.to_owned()]).into_iter().flatten();
-    all.any(|ip| ip.is_loopback() || source_of(ip) == Some(ip))
+    all.any(is_own)
+}
+
+/// Returns whether this machine has the address `ip`.
+pub(crate) fn is_own(ip: IpAddr) -> bool {
+    ip.is_loopback() || source_of(ip) == Some(ip)
 }
 
 /// Returns whether `host` is written as a loopback address.
@@ -63,7 +68,7 @@ fn addresses(hosts: &[String]) -> Vec<Vec<IpAddr>> {
     let name = |host: &String| Endpoint::parse(host_port(host)).map(|to| to.host);
     let names: Vec<String> = hosts.iter().filter_map(name).collect();
     let mut resolved = Vec::new();
-    for record in Resolver::default().resolve_blocking(&names) {
+    for record in Resolver::default().resolve_blocking(&names, |_| true) {
         let sockets = record.iter().flat_map(|record| &record.addresses);
         let mut all: Vec<IpAddr> = sockets.map(SocketAddr::ip).collect();
         all.sort_by_key(IpAddr::is_ipv6);

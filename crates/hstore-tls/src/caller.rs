@@ -56,8 +56,8 @@ pub(crate) struct Handshake {
     pub(crate) credential: Option<u64>,
     /// The reason that the certificate could not be checked against the revocation list.
     pub(crate) revocation_error: Option<Arc<str>>,
-    /// Set if only a remembered DNS answer links the certificate to the remote address.
-    pub(crate) unconfirmed: Option<Origin>,
+    /// Set if DNS links the certificate to the remote address.
+    pub(crate) origin: Option<Origin>,
 }
 
 impl Caller {
@@ -137,8 +137,8 @@ pub(crate) enum NotAllowed {
     #[error("the certificate is not valid for any of the allowed host names {0:?}")]
     Host(Vec<String>),
     #[error(
-        "the certificate does not name {0}, where the connection comes from; add that address, or \
-         pass --peer-skip-client-san-verification"
+        "the certificate does not name {0}, where the connection comes from; make one of its names \
+         resolve to that address, add the address, or pass --peer-skip-client-san-verification"
     )]
     Address(IpAddr),
     #[error(

@@ -4,8 +4,11 @@
 //! - Only an answer of DNS links a name to an address. While DNS does not respond, its last answer
 //!   counts, because a new leader opens new connections.
 //! - Any later answer replaces that one, and ends the connections that relied on it.
+//! - A name that no longer exists admits only a peer that DNS has confirmed, with the same address
+//!   and certificate, and that has been connected ever since. It gains no access by that.
 
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -27,18 +30,45 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between the checks of a connection that DNS has not confirmed yet.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The address of a connection, and the names that must lead to it.
+/// A remote address, and the certificate that was presented from there.
+type Peer = (IpAddr, CertificateDer<'static>);
+
+/// The peers that DNS has confirmed, for as long as they have a connection. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConfirmedPeers(Arc<Mutex<Vec<Weak<Peer>>>>);
+
+impl ConfirmedPeers {
+    /// Returns the entry of `peer`, which lasts until all its handles are dropped.
+    fn get(&self, peer: &Peer, creates: bool) -> Option<Arc<Peer>> {
+        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.retain(|it| it.strong_count() > 0);
+        let known = (peers.iter().filter_map(Weak::upgrade)).find(|it| **it == *peer);
+        if known.is_some() || !creates {
+            return known;
+        }
+        let entry = Arc::new(peer.clone());
+        peers.push(Arc::downgrade(&entry));
+        Some(entry)
+    }
+}
+
+/// The address of a connection, and the names that must lead to it. The connection owns it.
 #[derive(Debug)]
 pub(crate) struct Origin {
-    remote: IpAddr,
+    peer: Peer,
     names: Vec<String>,
     wildcards: Vec<String>,
+    confirmed: ConfirmedPeers,
+    /// The peer's entry in `confirmed`.
+    entry: OnceLock<Arc<Peer>>,
+    /// Whether it passed without a current answer.
+    pub(crate) is_provisional: bool,
 }
 
 /// What DNS says about one name, or about the address.
 enum Evidence {
     Confirmed,
-    /// There is no answer now, but the last one matched.
+    /// There is no record now, but the last one matched.
     Remembered,
     Contradicted,
     Unavailable,
@@ -48,9 +78,10 @@ impl Origin {
     /// Checks that the certificate names `remote`, directly or through DNS. A certificate without
     /// names passes, as in etcd. A wildcard must cover the name that `remote` resolves to.
     ///
-    /// Returns the origin if it passed only by a remembered answer.
+    /// Returns the origin if it passed through DNS.
     pub(crate) async fn check(
         resolver: &Resolver,
+        confirmed: &ConfirmedPeers,
         leaf: &CertificateDer<'_>,
         remote: IpAddr,
     ) -> Result<Option<Origin>, NotAllowed> {
@@ -64,16 +95,27 @@ impl Origin {
         let (wildcards, mut names): (Vec<_>, Vec<_>) =
             (fields.dns_names.into_iter()).partition(|name| name.starts_with("*."));
         names.truncate(LOOKUPS_MAX);
-        let origin = Origin {
-            remote,
+        let mut origin = Origin {
+            peer: (remote, leaf.clone().into_owned()),
             names,
             wildcards,
+            confirmed: confirmed.clone(),
+            entry: OnceLock::new(),
+            is_provisional: false,
         };
+        origin.hold_entry(false);
         match origin.evidence(resolver, false).await {
-            Evidence::Confirmed => Ok(None),
-            Evidence::Remembered => Ok(Some(origin)),
-            Evidence::Contradicted => Err(NotAllowed::Address(remote)),
-            Evidence::Unavailable => Err(NotAllowed::Unresolved(remote)),
+            Evidence::Confirmed => origin.hold_entry(true),
+            Evidence::Remembered => origin.is_provisional = true,
+            Evidence::Contradicted => return Err(NotAllowed::Address(remote)),
+            Evidence::Unavailable => return Err(NotAllowed::Unresolved(remote)),
+        }
+        Ok(Some(origin))
+    }
+
+    fn hold_entry(&self, creates: bool) {
+        if let Some(entry) = self.confirmed.get(&self.peer, creates) {
+            self.entry.get_or_init(|| entry);
         }
     }
 
@@ -83,7 +125,10 @@ impl Origin {
     pub(crate) async fn contradicted(&self, resolver: &Resolver) {
         loop {
             match self.evidence(resolver, true).await {
-                Evidence::Confirmed => return std::future::pending().await,
+                Evidence::Confirmed => {
+                    self.hold_entry(true);
+                    return std::future::pending().await;
+                }
                 Evidence::Remembered => sleep(RECHECK_INTERVAL).await,
                 Evidence::Contradicted | Evidence::Unavailable => return,
             }
@@ -95,7 +140,7 @@ impl Origin {
     async fn evidence(&self, resolver: &Resolver, waits: bool) -> Evidence {
         let mut queries: Vec<Query> = self.names.iter().cloned().map(Query::Host).collect();
         if !self.wildcards.is_empty() {
-            queries.push(Query::Reverse(self.remote));
+            queries.push(Query::Reverse(self.peer.0));
         }
         let mut lookups = FuturesUnordered::new();
         for query in &queries {
@@ -117,7 +162,11 @@ impl Origin {
 
     async fn ask(&self, resolver: &Resolver, query: &Query, waits: bool) -> Evidence {
         let lookup = resolver.lookup(query);
-        let is_remembered = (lookup.last_answer()).is_some_and(|last| self.matches(query, last));
+        let last_matched = lookup
+            .last_record()
+            .is_some_and(|it| self.matches(query, it));
+        let outlasts_name = last_matched && self.entry.get().is_some();
+        let is_remembered = outlasts_name || last_matched && !lookup.is_denied();
         let outcome = if is_remembered && !waits {
             lookup.prompt().await
         } else {
@@ -125,6 +174,8 @@ impl Origin {
         };
         match outcome {
             Some(Ok(record)) if self.matches(query, &record) => Evidence::Confirmed,
+            // Kubernetes removes the names of pods that are not ready, such as those without a leader.
+            Some(Err(LookupError::NotFound(_))) if outlasts_name => Evidence::Remembered,
             Some(Ok(_) | Err(LookupError::NotFound(_))) => Evidence::Contradicted,
             _ if is_remembered => Evidence::Remembered,
             _ => Evidence::Unavailable,
@@ -133,7 +184,7 @@ impl Origin {
 
     fn matches(&self, query: &Query, record: &Record) -> bool {
         match query {
-            Query::Host(_) => record.addresses.iter().any(|it| it.ip() == self.remote),
+            Query::Host(_) => record.addresses.iter().any(|it| it.ip() == self.peer.0),
             Query::Reverse(_) => self.wildcards.iter().any(|it| covers(it, &record.name)),
         }
     }
@@ -150,11 +201,11 @@ pub(crate) fn covers(wildcard: &str, host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::sync::{Arc, Mutex};
 
     use super::*;
 
     const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
     const DEADLINE: Duration = Duration::from_mins(1);
 
     type Reply = Result<Record, LookupError>;
@@ -164,6 +215,7 @@ mod tests {
         reply: Arc<Mutex<Reply>>,
         query: Query,
         leaf: CertificateDer<'static>,
+        confirmed: ConfirmedPeers,
     }
 
     impl World {
@@ -179,6 +231,7 @@ mod tests {
                     reply,
                     query,
                     leaf: issued.cert.der().clone(),
+                    confirmed: ConfirmedPeers::default(),
                 }
             })
         }
@@ -197,7 +250,7 @@ mod tests {
         }
 
         async fn check(&self) -> Result<Option<Origin>, NotAllowed> {
-            Origin::check(&self.resolver, &self.leaf, REMOTE).await
+            Origin::check(&self.resolver, &self.confirmed, &self.leaf, REMOTE).await
         }
     }
 
@@ -217,9 +270,9 @@ mod tests {
             world.set(Ok(matching())).await;
             world.check().await.unwrap();
             world.set(down()).await;
-            assert!(world.check().await.unwrap().is_some());
+            assert!(world.check().await.unwrap().unwrap().is_provisional);
             assert_eq!(world.resolver.kept().len(), 1);
-            let other = Origin::check(&world.resolver, &world.leaf, [192, 0, 2, 2].into()).await;
+            let other = Origin::check(&world.resolver, &world.confirmed, &world.leaf, OTHER).await;
             assert!(matches!(other, Err(NotAllowed::Unresolved(_))));
         }
     }
@@ -238,6 +291,38 @@ mod tests {
                 timeout(DEADLINE, ended()).await.unwrap();
                 assert!(matches!(world.check().await, Err(NotAllowed::Address(_))));
                 world.set(down()).await;
+                assert!(world.check().await.is_err());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn removed_name_admits_only_a_confirmed_peer_that_has_stayed_connected() {
+        for (world, twin) in World::both().into_iter().zip(World::both()) {
+            world.set(Ok(matching())).await;
+            let first = world.check().await.unwrap();
+            world.set(Err(LookupError::NotFound(String::new()))).await;
+            let second = world.check().await.unwrap().unwrap();
+            assert!(second.is_provisional);
+            for (leaf, remote) in [(&twin.leaf, REMOTE), (&world.leaf, OTHER)] {
+                let other = Origin::check(&world.resolver, &world.confirmed, leaf, remote).await;
+                assert!(matches!(other, Err(NotAllowed::Address(_))));
+            }
+            drop(first);
+            world.check().await.unwrap();
+            drop(second);
+            assert!(matches!(world.check().await, Err(NotAllowed::Address(_))));
+        }
+    }
+
+    #[tokio::test]
+    async fn moved_name_rejects_even_a_peer_that_has_stayed_connected() {
+        for world in World::both() {
+            world.set(Ok(matching())).await;
+            let _open = world.check().await.unwrap();
+            let moved = Ok(Record::new("other.test", &[OTHER]));
+            for reply in [moved, Err(LookupError::NotFound(String::new())), down()] {
+                world.set(reply).await;
                 assert!(world.check().await.is_err());
             }
         }

@@ -32,7 +32,7 @@ use crate::caller::{Access, Caller, Handshake, member_name};
 use crate::config::{Config, PortConfig, Protocol};
 use crate::error::SecurityError;
 use crate::managed::{self, NodeNames};
-use crate::origin::Origin;
+use crate::origin::{ConfirmedPeers, Origin};
 use crate::revocation::RevocationList;
 use crate::secret::{self, SharedSecret};
 use crate::stream::Stream;
@@ -67,6 +67,7 @@ pub struct Security {
     revocation_lists: [Arc<RevocationList>; 2],
     /// With etcd's peer URLs, whether the scheme of the peer listeners is `https`.
     is_peer_https: Option<bool>,
+    confirmed_peers: ConfirmedPeers,
     /// Whether the client ports and the peer ports of other nodes may present any certificate.
     pub skips_server_verification: [bool; 2],
     /// Whether [`Port::Client`] treats a plaintext connection as [`Port::PlainClient`] does.
@@ -275,7 +276,7 @@ impl Security {
             is_managed: config.trust.is_some(),
             credential: chain.first().and_then(credential_id),
             revocation_error: self.revocation_error(port),
-            unconfirmed: None,
+            origin: None,
         };
         if let (Port::Peer, Some(error)) = (port, &handshake.revocation_error) {
             return Err(io::Error::new(
@@ -288,8 +289,9 @@ impl Security {
                 let rule = &server.with_certificate;
                 let denied = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
                 if rule.checks_address {
-                    let checked = Origin::check(&Resolver::default(), leaf, remote.ip()).await;
-                    handshake.unconfirmed = checked.map_err(denied)?;
+                    let (resolver, confirmed) = (Resolver::default(), &self.confirmed_peers);
+                    let checked = Origin::check(&resolver, confirmed, leaf, remote.ip()).await;
+                    handshake.origin = checked.map_err(denied)?;
                 }
                 rule.access(leaf).map_err(denied)?
             }
@@ -326,8 +328,8 @@ impl Security {
         };
         // `self` keeps the channel open.
         let changed = async { drop(configs.wait_for(differs).await) };
-        let Some(origin) = (caller.handshake.as_ref()).and_then(|it| it.unconfirmed.as_ref())
-        else {
+        let origin = caller.handshake.as_ref().and_then(|it| it.origin.as_ref());
+        let Some(origin) = origin.filter(|it| it.is_provisional) else {
             return changed.await;
         };
         let resolver = Resolver::default();

@@ -80,9 +80,14 @@ impl Lookup {
         }
     }
 
-    /// Returns the last definite answer of DNS before this lookup, if that was a record.
-    pub fn last_answer(&self) -> Option<&Record> {
-        self.remembered.as_deref().filter(|_| !self.is_denied)
+    /// Returns the last record that DNS gave before this lookup.
+    pub fn last_record(&self) -> Option<&Record> {
+        self.remembered.as_deref()
+    }
+
+    /// Returns whether DNS has answered since [`Lookup::last_record`] that there is no such record.
+    pub fn is_denied(&self) -> bool {
+        self.is_denied
     }
 
     pub(super) fn outcome(&self) -> Option<Outcome> {

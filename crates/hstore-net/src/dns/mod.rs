@@ -181,16 +181,28 @@ impl Resolver {
     }
 
     /// Resolves hosts concurrently, and [keeps](Resolver::keep) them. Blocks until their lookups
-    /// have ended, and uses a remembered record only for one that failed.
-    pub fn resolve_blocking(&self, hosts: &[String]) -> Vec<Result<Arc<Record>, LookupError>> {
+    /// have ended. A remembered record serves for one that fails, and for a slow one if it
+    /// `is_plausible`.
+    pub fn resolve_blocking(
+        &self,
+        hosts: &[String],
+        is_plausible: impl Fn(&Record) -> bool,
+    ) -> Vec<Result<Arc<Record>, LookupError>> {
         let start = |host: &String| {
             self.keep(&Query::Host(host.clone()));
             self.host(host)
         };
         let lookups: Vec<Lookup> = hosts.iter().map(start).collect();
         let is_running = |_: &mut State| lookups.iter().any(|it| it.outcome().is_none());
-        drop(self.0.ended.wait_while(self.state(), is_running));
+        let ended = &self.0.ended;
+        drop(ended.wait_timeout_while(self.state(), GRACE, is_running));
         let result = |lookup: Lookup| {
+            if lookup.outcome().is_none()
+                && let Some(record) = lookup.remembered.clone().filter(|it| is_plausible(it))
+            {
+                return Ok(record);
+            }
+            drop(ended.wait_while(self.state(), |_| lookup.outcome().is_none()));
             let outcome = lookup.outcome().expect("the lookup has ended");
             outcome.or_else(|error| lookup.fallback(&error).ok_or(error))
         };

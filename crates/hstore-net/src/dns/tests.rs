@@ -118,12 +118,12 @@ async fn denied_record_of_a_member_is_dialed_but_neither_trusted_nor_saved() {
     world.resolver.restore(&query(), record(1));
     assert_eq!(world.resolver.kept(), [(query(), Arc::new(record(1)))]);
     let lookup = world.reply(Err(not_found())).await;
-    assert_eq!(lookup.last_answer(), Some(&record(1)));
+    assert_eq!(lookup.last_record(), Some(&record(1)));
     assert_eq!(answer(lookup).await, Some((record(1), false)));
 
     world.resolver.restore(&query(), record(1));
     let lookup = world.reply(Err(unavailable())).await;
-    assert_eq!(lookup.last_answer(), None);
+    assert!(lookup.is_denied());
     assert_eq!(answer(lookup).await, Some((record(1), false)));
     assert_eq!(world.resolver.kept(), []);
 }
@@ -134,9 +134,9 @@ async fn old_record_is_used_only_if_it_is_kept() {
     world.reply(Ok(record(1))).await;
     let later = Instant::now() + RECORD_AGE_MAX;
     let remembered = || world.resolver.state().entries[&query()].subscribe(later);
-    assert_eq!(remembered().last_answer(), None);
+    assert_eq!(remembered().last_record(), None);
     world.resolver.keep(&query());
-    assert_eq!(remembered().last_answer(), Some(&record(1)));
+    assert_eq!(remembered().last_record(), Some(&record(1)));
 }
 
 #[tokio::test]
@@ -162,14 +162,23 @@ async fn silent_name_server_occupies_a_bounded_number_of_threads_and_entries() {
 }
 
 #[test]
-fn blocking_lookup_prefers_a_slow_answer_to_a_remembered_record() {
-    for (reply, expected) in [(Ok(record(2)), 2), (Err(unavailable()), 1)] {
+fn blocking_lookup_waits_for_a_slow_answer_unless_the_remembered_one_is_plausible() {
+    for (reply, is_plausible, expected) in [
+        (Ok(record(2)), false, 2),
+        (Err(unavailable()), false, 1),
+        (Ok(record(2)), true, 1),
+    ] {
+        let (release, released) = std::sync::mpsc::channel();
+        let released = Mutex::new(released);
         let resolver = Resolver::new(move |_query| {
-            thread::sleep(2 * KEPT_GRACE);
+            let _closed = released.lock().unwrap().recv();
             reply.clone()
         });
         resolver.restore(&query(), record(1));
-        let resolved = resolver.resolve_blocking(&[HOST.to_owned()]).remove(0);
+        let check = |_: &Record| is_plausible || release.send(()).is_err();
+        let resolved = resolver
+            .resolve_blocking(&[HOST.to_owned()], check)
+            .remove(0);
         assert_eq!(*resolved.unwrap(), record(expected));
     }
 }

@@ -12,7 +12,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use hstore_client::CLIENT_PORT;
-use hstore_client::dns::Resolver;
+use hstore_client::dns::{Record, Resolver};
 use hstore_client::local::RunningNode;
 use hstore_core::error::ErrorCode;
 use hstore_term::{CommandError, Exit, command_error, output};
@@ -355,7 +355,9 @@ fn resolve(host: &str, flag: &str) -> Result<IpAddr, CommandError> {
             "a listener cannot have a zone; use [::]".to_owned(),
         ));
     }
-    let mut records = Resolver::default().resolve_blocking(&[host.to_owned()]);
+    // The machine may have moved since the record was saved.
+    let is_own = |record: &Record| record.addresses.iter().all(|it| route::is_own(it.ip()));
+    let mut records = Resolver::default().resolve_blocking(&[host.to_owned()], is_own);
     let record = records.remove(0);
     let record = record.map_err(|error| unknown(error.to_string()))?;
     let mut ips: Vec<IpAddr> = record.addresses.iter().map(SocketAddr::ip).collect();

@@ -1,12 +1,14 @@
 //! Clusters and clients whose name servers fail, or whose names have addresses that do not respond.
 
 use std::fs;
+use std::time::Duration;
 
 use crate::bootstrap::await_voters;
 use crate::etcd_addresses::with_peer_tls;
-use crate::harness::{Host, Network, Process, Signal, require, wait_for};
+use crate::harness::{Host, Network, Process, Signal, require, until, wait_for};
 use crate::hosts::START;
 
+const NAMES: &[&str] = &["a.db.test", "b.db.test", "c.db.test"];
 const WILDCARD: &[&str] = &["*.db.test"];
 
 /// Serves `NAME.db.test` for each host, and the reverse records.
@@ -32,53 +34,82 @@ fn await_records(host: &Host, hosts: &[Host], kind: &str) {
     });
 }
 
-/// Kills and restarts each member in turn while no name server responds.
-fn restart_without_dns(names: &[&str], kind: &str) {
-    let (network, hosts) = require!(Network::with_hosts::<3>());
-    let dns = serve_names(&network, &hosts);
-    let tls = with_peer_tls(&hosts[0].world, names);
+/// Starts `host` as one of the members `hosts`, with a peer URL that has its name.
+fn launch(host: &Host, hosts: &[Host], tls: &str) -> Process {
     let url = |host: &Host| format!("https://{}.db.test:2380", host.name);
-    let members = hosts
-        .each_ref()
-        .map(|it| format!("{}={}", it.name, url(it)));
-    let launch = |host: &Host| {
-        host.launch(format!(
-            "{tls} --name {} --data-dir data --initial-advertise-peer-urls {} \
-             --advertise-client-urls http://{}:2379 --initial-cluster {}",
-            host.name,
-            url(host),
-            host.ip,
-            members.join(",")
-        ))
-    };
-    let await_write = |host: &Host| {
-        wait_for("the member takes a write", || {
-            host.cli("-h http://127.0.0.1:2379 set k v").code == 0
-        });
-    };
-    let mut nodes = hosts.each_ref().map(launch);
+    let members: Vec<String> =
+        (hosts.iter().map(|it| format!("{}={}", it.name, url(it)))).collect();
+    host.launch(format!(
+        "{tls} --name {} --data-dir data --initial-advertise-peer-urls {} \
+         --advertise-client-urls http://{}:2379 --initial-cluster {}",
+        host.name,
+        url(host),
+        host.ip,
+        members.join(",")
+    ))
+}
+
+/// Starts the members, and waits until they have saved each other's records of this kind.
+fn form(hosts: &[Host; 3], tls: &str, kind: &str) -> [Process; 3] {
+    let mut nodes = hosts.each_ref().map(|host| launch(host, hosts, tls));
     // A member is listed as a voter before its join has ended, which still needs the founder.
     for node in &mut nodes {
         node.await_output("ready to serve client requests");
     }
     await_voters(3, || hosts[0].server("--output json list"));
-    for host in &hosts {
-        await_records(host, &hosts, "host");
-        await_records(host, &hosts, kind);
+    for host in hosts {
+        await_records(host, hosts, "host");
+        await_records(host, hosts, kind);
     }
+    nodes
+}
 
+fn await_write(host: &Host) {
+    wait_for("the member takes a write", || {
+        host.cli("-h http://127.0.0.1:2379 set k v").code == 0
+    });
+}
+
+/// Kills and restarts each member in turn while no name server responds.
+fn restart_without_dns(names: &[&str], kind: &str) {
+    let (network, hosts) = require!(Network::with_hosts::<3>());
+    let dns = serve_names(&network, &hosts);
+    let tls = with_peer_tls(&hosts[0].world, names);
+    let mut nodes = form(&hosts, &tls, kind);
     dns.signal(Signal::STOP).unwrap();
     for (index, host) in hosts.iter().enumerate() {
         nodes[index].kill();
         await_write(&hosts[(index + 1) % hosts.len()]);
-        nodes[index] = launch(host);
+        nodes[index] = launch(host, &hosts, &tls);
         await_write(host);
     }
 }
 
 #[test]
+fn members_fail_over_after_their_names_were_removed() {
+    let (network, hosts) = require!(Network::with_hosts::<3>());
+    let dns = serve_names(&network, &hosts);
+    let tls = with_peer_tls(&hosts[0].world, NAMES);
+    let mut nodes = form(&hosts, &tls, "host");
+    drop(dns);
+    let _dns = network.serve_dns("");
+    // The members reuse an earlier answer for 100 ms.
+    std::thread::sleep(Duration::from_millis(500));
+    let leads = |host: &Host| {
+        let mut curl = host.command("curl", "-s http://127.0.0.1:2379/metrics");
+        host.world
+            .run(&mut curl)
+            .stdout
+            .contains("\netcd_server_is_leader 1")
+    };
+    let leader = until("a member leads", || hosts.iter().position(leads));
+    nodes[leader].kill();
+    await_write(&hosts[(leader + 1) % hosts.len()]);
+}
+
+#[test]
 fn members_with_host_names_in_their_certificates_fail_over_and_restart_without_dns() {
-    restart_without_dns(&["a.db.test", "b.db.test", "c.db.test"], "host");
+    restart_without_dns(NAMES, "host");
 }
 
 #[test]
