@@ -35,6 +35,7 @@ const _: () = assert!(!hstore_core::injected_bugs::BUILT_IN);
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
+    hstore_runtime::survive_file_size_limit();
     let exit = run();
     sink::flush();
     exit

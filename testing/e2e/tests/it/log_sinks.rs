@@ -116,6 +116,19 @@ fn closed_pipe_costs_only_lines_and_its_next_reader_learns_how_many() {
 }
 
 #[test]
+fn log_at_the_limit_on_file_sizes_costs_only_lines() {
+    let (world, limit) = (World::new(), 1 << 30);
+    let log = File::create(world.path("log")).unwrap();
+    log.set_len(limit).unwrap();
+    let script = format!(r#"exec prlimit --fsize={limit} "$0" "$@" >>log 2>&1"#);
+    let mut command = world.command("sh", &["-c", &script]);
+    command.arg(server_binary());
+    let mut node = world.launch_with("n1", command, "start");
+    await_dropped_lines(&assert_serving(&world, &node, "debug"));
+    node.stop();
+}
+
+#[test]
 fn log_file_on_a_hung_or_full_disk_does_not_affect_the_node() {
     for is_hung in [true, false] {
         let world = World::new();
