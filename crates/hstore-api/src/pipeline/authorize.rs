@@ -30,7 +30,7 @@ use crate::errors::node_error;
 use crate::methods::{AccessLevel, Method};
 
 /// How long to try catching up before a denial becomes final. Without quorum, it cannot succeed.
-pub(crate) const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of authorizing a request against the locally applied state.
 pub(crate) enum Verdict {

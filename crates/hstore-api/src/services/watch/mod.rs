@@ -51,13 +51,16 @@ use crate::memory::{Charge, Purpose};
 use crate::methods::AccessLevel;
 use crate::pipeline::admit::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use crate::pipeline::audit::Target;
-use crate::pipeline::authorize::{RECHECK_TIMEOUT, access_lost, auth_error};
+use crate::pipeline::authorize::{access_lost, auth_error};
 use crate::pipeline::call::{
     CallContext, Connection, Credentials, await_leader, connection, leader_lost,
 };
 use crate::pipeline::identify::identity::{TokenError, token_header, token_only};
 use crate::pipeline::meter::Meter;
 use crate::pipeline::stream_guard::error_trailers;
+
+/// How long a node tries to catch up before it denies a watch. Clients do not retry after a denial.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of queued non-event responses at which a session stops reading requests.
 const PENDING_REPLIES_MAX: usize = 256;
@@ -426,7 +429,7 @@ impl WatchSession {
         let wait = async move {
             sleep(delay).await;
             if is_denied {
-                let _denial_stands = node.caught_up(Instant::now() + RECHECK_TIMEOUT).await;
+                let _denial_stands = node.caught_up(Instant::now() + CATCH_UP_TIMEOUT).await;
             }
         };
         self.delayed = Some((wait.boxed(), watch));
