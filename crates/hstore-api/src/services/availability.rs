@@ -42,6 +42,8 @@ pub(crate) async fn health_failure(
         Some(problem)
     } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())
+    } else if !serializable && let Some(problem) = node.write_problem() {
+        Some(problem.to_owned())
     } else {
         let read = read(node, consistency).await;
         read.err().map(|error| format!("RANGE ERROR:{error}"))

@@ -159,7 +159,9 @@ fn progress_problems(node: &Node) -> Vec<String> {
     if !voters.is_empty() {
         problems.push(progress::stall_problem(&voters));
     }
-    if node.is_short_of_memory() {
+    if node.is_out_of_memory() {
+        problems.push(progress::OUT_OF_MEMORY_PROBLEM.to_owned());
+    } else if node.is_short_of_memory() {
         problems.push(progress::MEMORY_PROBLEM.to_owned());
     }
     problems

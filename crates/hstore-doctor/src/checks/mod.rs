@@ -48,6 +48,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     check_partitions(facts, &mut findings);
     check_clocks(facts, &mut findings);
     check_versions(facts, &mut findings);
+    progress::check(facts, &mut findings);
     check_lag(facts, &mut findings);
     check_state_hashes(facts, &mut findings);
     check_alarms(facts, &mut findings);
@@ -57,7 +58,6 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     priority::check(facts, &mut findings);
     backup::check(facts, &mut findings);
     upgrade::check(facts, &mut findings);
-    progress::check(facts, &mut findings);
     reported::check(facts, &mut findings);
     security::check(facts, &mut findings);
     if let Some(local) = &facts.local_disk {
@@ -361,7 +361,8 @@ fn check_lag(facts: &Facts, findings: &mut Vec<Finding>) {
     };
     for row in &cluster.members {
         let mut node = facts.nodes.iter().filter(|it| it.name == nodes::name(row));
-        let is_explained = node.any(|node| disk_health::problem(node).is_some());
+        let is_explained = node.any(|node| disk_health::problem(node).is_some())
+            || progress::explains_lag(findings, &nodes::name(row));
         if let Some(finding) = slow_link::find(facts, &nodes::name(row)) {
             findings.push(finding);
         } else if MemberHealth::of(cluster, row) == MemberHealth::Behind && !is_explained {

@@ -10,6 +10,9 @@ const STALL_TOPIC: &str = "stalled commit: ";
 /// The problem of a voter whose index exceeds a budget that is smaller than that of a majority.
 pub const MEMORY_PROBLEM: &str = "too little memory: the key index exceeds this member's budget";
 
+/// The problem of such a voter once it refuses replication.
+pub const OUT_OF_MEMORY_PROBLEM: &str = "too little memory: this member has stopped following";
+
 /// Describes a link that carries heartbeats but not entries.
 pub fn link_problem(peer: &str, symptom: &str) -> String {
     format!("{LINK_TOPIC}{peer}: {symptom}")
@@ -36,17 +39,33 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                     format!("the leader {name} cannot commit: {detail}, so writes are unavailable");
                 let help = "see the other findings for the links and disks of these nodes";
                 findings.push(Outage.finding(Code::CommitStalled, &[name], message, help));
-            } else if problem == MEMORY_PROBLEM {
+            } else if let Some(effect) = memory_effect(problem) {
                 let message = format!(
-                    "{name} has less memory than the other voters, and too little for the cluster's keys; \
-                     it avoids leadership, and stops following at 150% of its index budget"
+                    "{name} has less memory than the other voters, and too little for the cluster's keys; {effect}"
                 );
-                let help =
-                    "restart it with as much memory as the other voters (see --memory-bytes)";
+                let help = "restart it with as much memory as the other voters (see --memory-bytes), or \
+                            delete keys and run `hstore-cli compact`";
                 findings.push(Problem.finding(Code::MemoryShort, &[name], message, help));
             }
         }
     }
+}
+
+fn memory_effect(problem: &str) -> Option<&'static str> {
+    match problem {
+        MEMORY_PROBLEM => {
+            Some("it avoids leadership, and stops following at 150% of its index budget")
+        }
+        OUT_OF_MEMORY_PROBLEM => Some("it has stopped following the leader, and refuses clients"),
+        _ => None,
+    }
+}
+
+/// Returns whether one of this module's findings explains why the node `name` is behind.
+pub(super) fn explains_lag(findings: &[Finding], name: &str) -> bool {
+    let is_cause = |it: &&Finding| matches!(it.code, Code::LinkFaulty | Code::MemoryShort);
+    let mut nodes = findings.iter().filter(is_cause).flat_map(|it| &it.nodes);
+    nodes.any(|it| it == name)
 }
 
 /// Reports a failing `/health` that no other finding explains. It must be the last check.

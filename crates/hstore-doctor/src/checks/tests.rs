@@ -576,4 +576,10 @@ fn nodes_in_contact_are_reported_if_they_make_no_progress() {
         fail_health(it);
         it.status().problems = vec![progress::MEMORY_PROBLEM.to_owned()];
     });
+    let findings = check("problem quorum_risk n3; problem memory_short n3", |it| {
+        it.view().members[2].lag = 9_000;
+        it.status().problems = vec![progress::OUT_OF_MEMORY_PROBLEM.to_owned()];
+    });
+    let says_so = |it: &Finding| it.message.contains("has stopped following");
+    assert!(findings.iter().any(says_so));
 }

@@ -10,8 +10,12 @@ use hstore_core::id::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::stall::PROGRESS_BYTES_MIN;
-use crate::peer::{Monitor, RpcClient, kind, test_link};
+use crate::peer::{LinkFault, Monitor, RpcClient, kind, test_link};
 use crate::raft::{Consensus, Quorum as _};
+
+/// The round trips that a test may take in addition to its usual limit. A saturated link has long
+/// ones, and loses packets of any size.
+const SLOW_ROUND_TRIPS: u32 = 10;
 
 pub(crate) struct LinkCheck {
     pub(crate) consensus: Consensus,
@@ -74,15 +78,21 @@ impl LinkCheck {
             return;
         }
         let (timing, started_at) = (self.consensus.timing(), Instant::now());
+        let limit = timing.append + SLOW_ROUND_TRIPS * self.monitor.loaded_round_trip(peer);
+        let delivered_bytes = self.rpc.delivered_bytes(peer);
         // One lost packet can delay a test by seconds, so a second test starts beside a slow one.
         let attempt = |delay| {
             Box::pin(async move {
                 sleep(delay).await;
-                test_link(self.rpc.directory(), peer, kind::PING, timing.append).await
+                test_link(self.rpc.directory(), peer, kind::PING, limit).await
             })
         };
         let attempts = [Duration::ZERO, timing.election].map(attempt);
-        let fault = select_ok(attempts).await.err();
+        let mut fault = select_ok(attempts).await.err();
+        // Receipts for fragments prove that large packets arrive.
+        if self.rpc.delivered_bytes(peer).abs_diff(delivered_bytes) >= PROGRESS_BYTES_MIN {
+            fault.take_if(|it| *it == LinkFault::LargePackets);
+        }
         if self
             .monitor
             .record_link_test(peer, started_at, fault.clone())

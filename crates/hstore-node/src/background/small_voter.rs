@@ -4,12 +4,14 @@
 //! deletes that would help come later in that log, so the voter must skip the peak: once the
 //! leader's index has shrunk, the leader replaces its log with a snapshot.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 use hstore_storage::store::IndexUsage;
+use tokio::time::Instant;
 
 use crate::capacity::Capacity;
 use crate::local_member::LocalMember;
@@ -19,6 +21,10 @@ use crate::raft::{Consensus, LogRetention, Quorum as _};
 /// The share of its budget beyond which a small voter's index must not grow.
 const REFUSAL_PERCENT: usize = 150;
 
+/// How long a voter stays small after a larger one has been removed. A replacement usually follows,
+/// and a compaction cannot be undone.
+const REPLACEMENT_TIME: Duration = Duration::from_hours(1);
+
 pub(super) struct MemoryGuard<'a> {
     consensus: &'a Consensus,
     local: &'a LocalMember,
@@ -27,6 +33,10 @@ pub(super) struct MemoryGuard<'a> {
     /// The memory that each voter last reported.
     memories: BTreeMap<NodeId, u64>,
     peaks: Peaks,
+    /// When this process first knew a leader.
+    led_since: Option<Instant>,
+    /// The voters among which this one was last small, and when that was.
+    last_small: Option<(Vec<BTreeSet<NodeId>>, Instant)>,
 }
 
 impl<'a> MemoryGuard<'a> {
@@ -43,6 +53,8 @@ impl<'a> MemoryGuard<'a> {
             capacity,
             memories: BTreeMap::new(),
             peaks: Peaks::default(),
+            led_since: None,
+            last_small: None,
         }
     }
 
@@ -66,7 +78,38 @@ impl<'a> MemoryGuard<'a> {
             }
         };
         let own_bytes = self.local.config.memory_bytes;
-        Role::of(self.consensus.node(), own_bytes, &membership, memory_of)
+        match Role::of(self.consensus.node(), own_bytes, &membership, memory_of) {
+            Role::Small { is_needed } => {
+                // Peers that have never responded may turn out to be no larger.
+                if !is_needed || self.last_small.is_some() {
+                    self.last_small = Some((membership.voters, Instant::now()));
+                }
+                Role::Small {
+                    is_needed: self.has_met_peers() && is_needed,
+                }
+            }
+            Role::Voter if self.awaits_replacement(&membership) => Role::Small { is_needed: true },
+            role => role,
+        }
+    }
+
+    /// Returns whether the peers that are up have had time to respond since this node started.
+    fn has_met_peers(&mut self) -> bool {
+        if self.consensus.leader().is_some() {
+            self.led_since.get_or_insert_with(Instant::now);
+        }
+        let limit = self.consensus.timing().connect;
+        self.led_since.is_some_and(|at| at.elapsed() >= limit)
+    }
+
+    /// Returns whether only a recent change of the voters has put this one into every majority.
+    fn awaits_replacement(&self, membership: &Membership) -> bool {
+        let own_bytes = self.local.config.memory_bytes.unwrap_or(u64::MAX);
+        let is_recent = |(voters, at): &(Vec<BTreeSet<NodeId>>, Instant)| {
+            *voters != membership.voters && at.elapsed() < REPLACEMENT_TIME
+        };
+        self.last_small.as_ref().is_some_and(is_recent)
+            && self.memories.values().any(|it| is_larger(*it, own_bytes))
     }
 
     /// Keeps a small voter from leading and from running out of memory. Returns whether it refuses
@@ -130,6 +173,11 @@ impl<'a> MemoryGuard<'a> {
     }
 }
 
+/// Returns whether a peer that reports `bytes` has clearly more memory. 0 means no limit.
+fn is_larger(bytes: u64, own_bytes: u64) -> bool {
+    bytes == 0 || bytes / 10 * 9 > own_bytes
+}
+
 #[derive(Clone, Copy)]
 struct Peak {
     bytes: usize,
@@ -172,7 +220,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// `memory_of` returns a peer's memory if it responds, which is 0 if it has no limit.
+    /// `memory_of` returns a peer's memory if it responds.
     ///
     /// A peer that does not respond counts as large, so that its restart costs no history.
     fn of(
@@ -187,7 +235,7 @@ impl Role {
         let Some(own_bytes) = own_bytes else {
             return Role::Voter;
         };
-        let is_larger = |bytes: u64| bytes == 0 || bytes / 10 * 9 > own_bytes;
+        let is_larger = |bytes| is_larger(bytes, own_bytes);
         if membership.is_quorum(|it| it != own && memory_of(it).is_none_or(is_larger)) {
             let has_majority =
                 membership.is_quorum(|it| it != own && memory_of(it).is_some_and(is_larger));

@@ -15,7 +15,9 @@ use crate::raft::{Consensus, Grade, Quorum as _};
 /// The reason that a voter is not fit to take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unfit {
-    #[error("the member is not responding, or its disk is hung")]
+    #[error(
+        "the member is not responding, its disk is hung, or it has run out of disk space or memory"
+    )]
     Silent,
     #[error("the member's disk is unhealthy, or its memory is full; choose another member")]
     Disk,

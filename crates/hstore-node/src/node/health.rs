@@ -87,6 +87,22 @@ impl Node {
         voters.into_iter().map(|it| self.name_of(it)).collect()
     }
 
+    /// Returns why this node's writes fail although it has a leader, if they do.
+    #[doc(hidden)]
+    pub fn write_problem(&self) -> Option<&'static str> {
+        let (consensus, monitor) = (&self.shared.consensus, &self.shared.monitor);
+        let leader = consensus.leader()?;
+        if !self.shared.blocking_voters.lock().is_empty()
+            || monitor.report(leader).is_some_and(|it| it.cannot_commit)
+        {
+            return Some("the leader's entries reach no majority");
+        }
+        // The link alone proves nothing, because small writes pass it.
+        let is_stuck = monitor.faulty_links().contains_key(&leader)
+            && monitor.has_stalled_within(consensus.timing().link_test_interval);
+        is_stuck.then_some("writes do not pass the link to the leader")
+    }
+
     fn name_of(&self, node: NodeId) -> String {
         let member = self.shared.consensus.recorded_member(node);
         member.map_or_else(|| node.to_string(), |it| it.name)
@@ -100,6 +116,12 @@ impl Node {
             .fitness
             .is_short_of_memory
             .load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this node has stopped following its leader for lack of memory.
+    #[doc(hidden)]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.shared.consensus.is_out_of_memory()
     }
 
     /// Returns whether `member` is known to have only its reserve of disk space left.

@@ -81,6 +81,9 @@ pub(crate) struct Report {
     /// Whether it refuses replication until the leader's `index_peak_bytes` falls.
     #[prost(bool, tag = "39")]
     pub(crate) is_out_of_memory: bool,
+    /// Whether it leads, but its entries reach no majority.
+    #[prost(bool, tag = "40")]
+    pub(crate) cannot_commit: bool,
 }
 
 /// A member's use of its disk and its quota.
@@ -246,10 +249,19 @@ impl Monitor {
     }
 
     pub(crate) fn has_stalled(&self) -> bool {
-        self.demand
-            .stalled_at
-            .lock()
-            .is_some_and(|at| at.elapsed() < self.timeout)
+        self.has_stalled_within(self.timeout)
+    }
+
+    pub(crate) fn has_stalled_within(&self, period: Duration) -> bool {
+        let stalled_at = self.demand.stalled_at.lock();
+        stalled_at.is_some_and(|at| at.elapsed() < period)
+    }
+
+    /// Returns the longer round trip of the last two probes, which includes the queues of the link.
+    pub(crate) fn loaded_round_trip(&self, node: NodeId) -> Duration {
+        let peers = self.peers.lock();
+        let round_trips = peers.get(&node).into_iter().flat_map(|it| it.round_trips);
+        round_trips.max().unwrap_or_default()
     }
 
     /// Records the result of a test of the link that began at `started_at`, and returns whether it

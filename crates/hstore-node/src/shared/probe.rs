@@ -49,6 +49,7 @@ impl Shared {
             has_stalled: self.monitor.has_stalled(),
             index_peak_bytes: Some(index_peak_bytes.max(self.store().index_usage().bytes) as u64),
             is_out_of_memory: self.consensus.is_out_of_memory(),
+            cannot_commit: !self.blocking_voters.lock().is_empty(),
             is_caught_up: Some(self.members.is_caught_up()),
             applied: self.consensus.applied().borrow().index().0,
         })

@@ -58,6 +58,7 @@ fn leader_that_nobody_can_replace_stays_and_serves_reads() {
         sleep(Duration::from_secs(10)).await;
         assert_eq!(term(&nodes[0]), before);
         assert_eq!(nodes[0].blocking_voters(), ["n1", "n2"]);
+        assert!(nodes[..2].iter().all(|it| it.write_problem().is_some()));
         world.net.heal();
         write(&nodes[1], "k", "later").await.unwrap();
         wait_for("the report ends", || nodes[0].blocking_voters().is_empty()).await;
@@ -246,26 +247,78 @@ fn small_voter_that_was_absent_does_not_load_a_large_index() {
     });
 }
 
+/// Returns a cluster whose last voter has just restarted with an index of `percent` of its budget.
+async fn cluster_with_small_voter(world: &World, percent: usize) -> Vec<Node> {
+    let mut nodes = world.cluster(3).await;
+    write_keys(&nodes[0], 1_000).await;
+    // This leaves history that a compaction could drop.
+    write_keys(&nodes[0], 100).await;
+    sleep(Duration::from_secs(10)).await;
+    // A loaded index is smaller than one that has grown.
+    world.kill(2).await;
+    let usage = world.start(2).await.usage();
+    let index = usage
+        .iter()
+        .find(|it| it.limit.name == hstore_core::capacity::INDEX.name)
+        .unwrap();
+    world.kill(2).await;
+    world.shrink_memory(2, index.used as usize * 100 / percent);
+    nodes[2] = world.start(2).await;
+    nodes
+}
+
+async fn assert_no_alarm(node: &Node) {
+    let end = seconds(10);
+    while Instant::now() < end {
+        assert_eq!(node.status().alarms.len(), 0);
+        sleep(Duration::from_millis(5)).await;
+    }
+    write(node, "k", "v").await.unwrap();
+}
+
 #[test]
-fn small_voter_raises_no_alarm_for_a_link_that_the_quorum_does_not_need() {
+fn small_voter_raises_no_alarm_at_its_start_or_for_a_link_that_the_quorum_does_not_need() {
     run(6, async |world| {
-        let nodes = world.cluster(3).await;
-        write_keys(&nodes[0], 1_000).await;
-        world.kill(2).await;
-        let usage = nodes[0].usage();
-        let index = usage
-            .iter()
-            .find(|it| it.limit.name == hstore_core::capacity::INDEX.name)
-            .unwrap();
-        world.shrink_memory(2, index.used as usize * 100 / 135);
-        let small = world.start(2).await;
-        wait_for("the member is short", || small.is_short_of_memory()).await;
+        let nodes = cluster_with_small_voter(&world, 135).await;
+        assert_no_alarm(&nodes[0]).await;
+        assert!(nodes[2].is_short_of_memory());
         world.net.cut(&world.address(2), &[&world.address(1)]);
-        for _ in 0..100 {
-            write(&nodes[0], "k", "v").await.unwrap();
-            sleep(Duration::from_millis(100)).await;
-        }
-        assert!(small.check_lag().is_ok());
+        assert_no_alarm(&nodes[0]).await;
+        assert!(nodes[2].check_lag().is_ok());
+    });
+}
+
+#[test]
+fn small_voter_keeps_the_history_while_a_larger_one_is_replaced() {
+    run(6, async |world| {
+        let nodes = cluster_with_small_voter(&world, 108).await;
+        assert_no_alarm(&nodes[0]).await;
+        world.kill(1).await;
+        nodes[0]
+            .remove_member(world.id(1), seconds(10))
+            .await
+            .unwrap();
+        assert_no_alarm(&nodes[0]).await;
+        assert!(nodes[2].is_short_of_memory());
+        assert_eq!(nodes[0].status().store.compacted, Revision(0));
+    });
+}
+
+#[test]
+fn follower_reports_that_its_writes_do_not_pass_its_link() {
+    run(2, async |world| {
+        let nodes = world.cluster(3).await;
+        world
+            .net
+            .drop_large_frames(&world.address(1), &world.address(0));
+        wait_for("the link is faulty", || !nodes[1].faulty_links().is_empty()).await;
+        let value = "v".repeat(2_000);
+        assert!(write_by(&nodes[1], "k", &value, seconds(3)).await.is_err());
+        assert!(nodes[1].write_problem().is_some());
+        assert_eq!(
+            (nodes[0].write_problem(), nodes[2].write_problem()),
+            (None, None)
+        );
     });
 }
 
