@@ -100,7 +100,7 @@ fn benchmarks() -> Vec<Benchmark> {
             .released_as(&["count"]),
         Benchmark::new("half-broken", half_broken::measure)
             .about("Compare the service while a name server, disk, link or member is half broken")
-            .with(&[Stores, WholeSeconds("30", 600), Unpublished])
+            .with(&[Stores, WholeSeconds("30", 600)])
             .configured_by(half_broken::configure),
         Benchmark::new("idle", capacity::measure_idle)
             .about("Measure the bytes that three idle nodes with leases write in a minute")
