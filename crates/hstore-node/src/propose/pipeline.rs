@@ -12,6 +12,12 @@ use crate::peer::{Baseline, Overlap};
 
 const DELAY_TARGET: Duration = Duration::from_millis(10);
 
+/// The span of the moving average, which is long enough that a busy CPU does not look uneven.
+const EXCESS_SAMPLES: u32 = 32;
+
+/// On an even disk and link, a latency beyond this multiple of the limit is a stall, not a queue.
+const STALL_FACTOR: u32 = 4;
+
 /// The time after which the window closes to measure the baseline, unless a lull has done so. That
 /// costs two round trips, so it is longer where they are.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -43,6 +49,12 @@ pub(super) struct Pipeline {
     cost: u64,
     window: u64,
     baseline: Baseline,
+    /// The lowest latency since `fastest_since`.
+    fastest: Duration,
+    fastest_since: Instant,
+    /// By how much a batch without a backlog exceeds `fastest` on average. Up to `DELAY_TARGET`, the
+    /// disks and links count as even, because even the smallest window then keeps them busy.
+    mean_excess: Duration,
     /// When the batches in flight last outgrew the smallest window, unless they fit in it again.
     loaded_since: Option<Instant>,
     /// When the baseline is next measured.
@@ -81,6 +93,9 @@ impl Pipeline {
             cost: 0,
             window: WINDOW_MIN,
             baseline: Baseline::default(),
+            fastest: Duration::MAX,
+            fastest_since: Instant::now(),
+            mean_excess: Duration::ZERO,
             loaded_since: None,
             probe_at: Instant::now(),
             probe_until: None,
@@ -143,17 +158,22 @@ impl Pipeline {
         let latency = submission.sent_at.elapsed();
         self.update_baseline(submission, latency);
         // Even without a backlog, a batch may wait for the sync of the previous one.
-        let limit = 2 * self.baseline.usual() + DELAY_TARGET;
-        if self
+        let even = (self.mean_excess <= DELAY_TARGET).then_some(self.fastest);
+        let limit = 2 * even.unwrap_or(self.baseline.usual()) + DELAY_TARGET;
+        let is_confirmed = self
             .baseline
-            .shows_backlog(submission.sent_at, latency > limit)
-        {
+            .shows_backlog(submission.sent_at, latency > limit);
+        // Waiting for a confirmation lets the queue of a flood grow to the limit, and a light client
+        // waits in it. Where nothing else delays a batch, one late result is evidence enough.
+        let is_queued = even.is_some() && latency > limit && latency <= STALL_FACTOR * limit;
+        if is_confirmed || is_queued {
             self.window = WINDOW_MIN.max(self.window.saturating_sub(submission.cost / 2));
         } else if was_full && latency <= limit {
             // Even if all of this latency were backlog, that load would stay well below the limit.
             let proven = submission.load as f64 * 0.75 * limit.div_duration_f64(latency);
             let step = submission.cost.min(self.window);
-            let grown = (proven as u64).clamp(self.window + step / 8, self.window + step);
+            let step_max = if even.is_some() { step / 8 } else { step };
+            let grown = (proven as u64).clamp(self.window + step / 8, self.window + step_max);
             self.window = WINDOW_MAX.min(grown);
         }
     }
@@ -161,7 +181,13 @@ impl Pipeline {
     fn update_baseline(&mut self, submission: &Submission, latency: Duration) {
         let now = Instant::now();
         let began_burst = |at: Instant| at < submission.sent_at + BURST_TIME;
+        self.fastest = self.fastest.min(latency);
         if submission.is_unloaded && !self.loaded_since.is_some_and(began_burst) {
+            if now >= self.fastest_since + PROBE_INTERVAL_MIN {
+                (self.fastest, self.fastest_since) = (latency, now);
+            }
+            let others = self.mean_excess * (EXCESS_SAMPLES - 1);
+            self.mean_excess = (others + latency.saturating_sub(self.fastest)) / EXCESS_SAMPLES;
             self.baseline.record(latency);
             let interval = PROBE_INTERVAL_ROUND_TRIPS * self.baseline.usual();
             self.probe_at = now + PROBE_INTERVAL_MIN.max(interval);
@@ -253,6 +279,13 @@ mod tests {
                 "{rate} MiB/s if one of {slow_every} syncs is slow"
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_cpu_does_not_lengthen_the_backlog() {
+        let sync_ms = |nth| if nth % 4 == 3 { 13 } else { 1 };
+        let (_rate, latency) = saturate_disk(&mut Pipeline::for_entries(), sync_ms).await;
+        assert!(latency < DELAY_TARGET, "{latency:?}");
     }
 
     #[tokio::test(start_paused = true)]
