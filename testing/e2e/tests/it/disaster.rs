@@ -188,6 +188,23 @@ fn secure_cluster_is_recovered_only_without_quorum_and_keeps_its_credentials() {
 }
 
 #[test]
+fn node_with_a_secret_identifies_a_member_that_joined_with_a_token() {
+    let world = World::new();
+    world.file("secret", &[b's'; 32]);
+    let mut first = world.start("n1", "--secret-file secret");
+    let token = world.server("token create --json").json()["token"].clone();
+    world.file("token", token.as_str().unwrap().as_bytes());
+    let mut second = world.launch("n2", "join --token-file token").ready();
+    first.cli("set a 1").ok();
+    first.kill();
+    assert_eq!(dry_run(&world, "n1")["members"][1]["state"], "running");
+    second.kill();
+    recover(&world, "n2").ok();
+    second.restart();
+    recover(&world, "n1").failed(4, "already recovered");
+}
+
+#[test]
 fn recovery_that_is_killed_at_any_rename_can_be_rerun() {
     require!(probe(STRACE));
     let world = World::new();

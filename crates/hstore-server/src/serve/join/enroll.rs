@@ -49,7 +49,8 @@ impl NodeCredentials<'_> {
                 let mut result = if self.security.is_supplied() && !has_urls {
                     self.probe_either_port(&candidate, dialer.as_ref()).await
                 } else {
-                    probe(&candidate, dialer.as_ref()).await
+                    self.probe_as_member(seed, &candidate, dialer.as_ref())
+                        .await
                 };
                 if has_urls
                     && let Ok(ProbeResponse { peer_address, .. }) = &mut result
@@ -118,10 +119,14 @@ impl NodeCredentials<'_> {
         for ProbeResponse { peer_address, .. } in members {
             let attempt = async {
                 if self.token.is_some() || self.security.secret().is_some() {
-                    let member =
-                        connect_with(peer_address, self.dialer(peer_address)?.as_ref()).await?;
-                    let secret = self.token.map(JoinToken::secret).unwrap_or_default();
-                    adopt(self.security, &member.enroll(secret).await?)?;
+                    match connect_with(peer_address, self.dialer(peer_address)?.as_ref()).await {
+                        Ok(member) => {
+                            let secret = self.token.map(JoinToken::secret).unwrap_or_default();
+                            adopt(self.security, &member.enroll(secret).await?)?;
+                        }
+                        Err(_lacks_secret) if self.has_secret_and_ca() => {}
+                        Err(error) => return Err(error),
+                    }
                 }
                 describe_peer(self.security, peer_address).await
             };
@@ -131,6 +136,30 @@ impl NodeCredentials<'_> {
             }
         }
         Err(last_error)
+    }
+
+    fn has_secret_and_ca(&self) -> bool {
+        self.token.is_none() && self.security.secret().is_some() && self.security.trust().is_some()
+    }
+
+    /// Probes with `dialer`, but first with this node's certificate if it has that and a secret. A
+    /// member that joined with a token lacks the secret, and a waiting node lacks the CA.
+    async fn probe_as_member(
+        &self,
+        seed: &str,
+        candidate: &Candidate,
+        dialer: Option<&Tls>,
+    ) -> Result<ProbeResponse, CommandError> {
+        if self.has_secret_and_ca() {
+            let result = probe(candidate, peer_dialer(self.security, seed)?.as_ref()).await;
+            if !result
+                .as_ref()
+                .is_err_and(|it| it.code != ErrorCode::Unreachable)
+            {
+                return result;
+            }
+        }
+        probe(candidate, dialer).await
     }
 
     /// Probes with the certificates of both ports. The seed logs every failed handshake, so the one

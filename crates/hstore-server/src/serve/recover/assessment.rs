@@ -115,6 +115,12 @@ impl<'a> Assessment<'a> {
                         their clients";
             warnings.push(text.to_owned());
         }
+        let unidentified = self.names(Presence::Unidentified);
+        if !unidentified.is_empty() {
+            warnings.push(format!(
+                "{unidentified} did not identify itself, and may have newer data or be recovered already"
+            ));
+        }
         let running = self.names(Presence::Running);
         let is_up = |node| node == own || self.old.members.get(&node) == Some(&Presence::Running);
         if self.check().is_ok() && !running.is_empty() {

@@ -104,11 +104,10 @@ async fn round(node: &Node, credentials: NodeCredentials<'_>, seeds: &[String]) 
                 let (name, id) = (other.cluster_name, ClusterId(other.cluster_id));
                 foreign.push(Foreign::member(&host, &name, id));
             }
-            // Every cluster has a CA of its own. A member may merely lack the pre-shared secret.
+            // Every cluster has a CA of its own.
             Err(error)
                 if error.code == ErrorCode::AuthFailed
-                    && credentials.security.trust().is_some()
-                    && credentials.security.secret().is_none() =>
+                    && credentials.security.trust().is_some() =>
             {
                 foreign.push(Foreign {
                     cluster: None,
