@@ -13,7 +13,7 @@ use crate::peer::{Baseline, Overlap};
 const DELAY_TARGET: Duration = Duration::from_millis(10);
 
 /// The span of the moving average, which is long enough that a busy CPU does not look uneven.
-const EXCESS_SAMPLES: u32 = 32;
+const MEAN_SAMPLES_MAX: u32 = 32;
 
 /// On an even disk and link, a latency beyond this multiple of the limit is a stall, not a queue.
 const STALL_FACTOR: u32 = 4;
@@ -52,9 +52,11 @@ pub(super) struct Pipeline {
     /// The lowest latency since `fastest_since`.
     fastest: Duration,
     fastest_since: Instant,
-    /// By how much a batch without a backlog exceeds `fastest` on average. Up to `DELAY_TARGET`, the
-    /// disks and links count as even, because even the smallest window then keeps them busy.
-    mean_excess: Duration,
+    /// The moving average of the latency without a backlog. While it is within `DELAY_TARGET` of
+    /// `fastest`, the disks and links count as even, because even a small window keeps them busy.
+    mean: Duration,
+    /// The number of latencies in that average, up to `MEAN_SAMPLES_MAX`.
+    mean_samples: u32,
     /// When the batches in flight last outgrew the smallest window, unless they fit in it again.
     loaded_since: Option<Instant>,
     /// When the baseline is next measured.
@@ -95,7 +97,8 @@ impl Pipeline {
             baseline: Baseline::default(),
             fastest: Duration::MAX,
             fastest_since: Instant::now(),
-            mean_excess: Duration::ZERO,
+            mean: Duration::ZERO,
+            mean_samples: 0,
             loaded_since: None,
             probe_at: Instant::now(),
             probe_until: None,
@@ -157,8 +160,8 @@ impl Pipeline {
         self.overlap.on_success(submission.sent_at);
         let latency = submission.sent_at.elapsed();
         self.update_baseline(submission, latency);
+        let even = (self.mean <= self.fastest + DELAY_TARGET).then_some(self.fastest);
         // Even without a backlog, a batch may wait for the sync of the previous one.
-        let even = (self.mean_excess <= DELAY_TARGET).then_some(self.fastest);
         let limit = 2 * even.unwrap_or(self.baseline.usual()) + DELAY_TARGET;
         let is_confirmed = self
             .baseline
@@ -186,8 +189,8 @@ impl Pipeline {
             if now >= self.fastest_since + PROBE_INTERVAL_MIN {
                 (self.fastest, self.fastest_since) = (latency, now);
             }
-            let others = self.mean_excess * (EXCESS_SAMPLES - 1);
-            self.mean_excess = (others + latency.saturating_sub(self.fastest)) / EXCESS_SAMPLES;
+            self.mean_samples = MEAN_SAMPLES_MAX.min(self.mean_samples + 1);
+            self.mean = (self.mean * (self.mean_samples - 1) + latency) / self.mean_samples;
             self.baseline.record(latency);
             let interval = PROBE_INTERVAL_ROUND_TRIPS * self.baseline.usual();
             self.probe_at = now + PROBE_INTERVAL_MIN.max(interval);
