@@ -162,7 +162,8 @@ async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
     elections += newest_term(drill) - term;
     for (client, running) in clients {
         let results = running.await.expect("a client does not panic");
-        if condition != Condition::WrongMtuEverywhere || client.value_bytes.is_none() {
+        let can_read = client.value_bytes.is_none() && has_committed_entries(drill, client.host);
+        if condition != Condition::WrongMtuEverywhere || can_read {
             results.check(&alone)?;
             results
                 .check(&changed)
@@ -276,6 +277,13 @@ async fn change_leader(drill: &Drill<'_>, incident: Incident) {
     if let Condition::UnevenSyncs(tail) = incident.condition {
         world.disk_latency(leader).add_tail(tail);
     }
+}
+
+/// Returns false if a host lacks an entry that the others had committed when its links broke.
+fn has_committed_entries(drill: &Drill<'_>, host: usize) -> bool {
+    let (last, nodes) = (drill.node(host).status().last, drill.world.running());
+    let mut committed = nodes.iter().filter_map(|it| it.status().committed);
+    committed.all(|id| Some(id.index) <= last)
 }
 
 fn newest_term(drill: &Drill<'_>) -> u64 {
