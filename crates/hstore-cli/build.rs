@@ -6,7 +6,6 @@
 //!
 //! A commit that leaves the programs' sources unchanged recompiles nothing. The programs then keep
 //! reporting an earlier commit with the same sources.
-#![allow(clippy::disallowed_methods, reason = "a build script runs git")]
 
 use std::path::Path;
 use std::process::Command;

@@ -36,13 +36,14 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
     "takeover --rounds 50",
     "takeover --rounds 50",
     "sim --scenario progress --seeds 2000",
+    "sim --scenario clocks --seeds 2000",
 ];
 
 /// The runs that the runner executes itself.
 const OWN_RUNS: [&str; 5] = [
     "test --profile ci simultaneous_starts_found_exactly_one_cluster",
     "test --profile ci random_points_under_load",
-    "test --profile ci restorable_archive_restores",
+    "test --profile ci archive_restores_under",
     "test --profile ci real_words_and_documents",
     "test --profile ci readme_cluster_forms_from_a_script",
 ];

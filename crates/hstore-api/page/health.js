@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { cluster, nameOf } from "./cluster.js";
 import { $, h, put, say } from "./dom.js";
-import { count, duration, plain } from "./text.js";
+import { count, duration, plain, zone } from "./text.js";
 
 const MARKS = { healthy: "✓", degraded: "!", electing: "…", no_quorum: "✕", unknown: "?" };
 
@@ -93,6 +93,7 @@ export function drawHealth() {
     fact("Applied index", count(state.applied), gap ? h("span", { class: "warn" }, ` ${count(gap)} behind`) : ""),
     fact("Version", state.versions.join(", ") || "–", state.versions.length > 1 ? h("span", { class: "warn" }, " mixed") : ""),
     fact("Cluster ID", h("code", {}, state.cluster.id)),
+    fact("Time zone", zone(new Date())),
     state.joint ? fact("Voters", h("span", { class: "warn" }, "changing")) : "",
     state.alarms.length
       ? fact("Alarms", h("span", { class: "bad" }, state.alarms.map((alarm) => `${alarm.kind} (node ${alarm.node})`).join(", ")))

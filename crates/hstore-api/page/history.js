@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { diff } from "./diff.js";
 import { h, put } from "./dom.js";
 import { bytesField } from "./store.js";
-import { bytesOf, count, formatJson, inPath, plain, show, size, textOf } from "./text.js";
+import { bytesOf, count, formatJson, inPath, plain, show, size, textOf, zone } from "./text.js";
 import { button, failure, hint } from "./view.js";
 
 /** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string, time?: string, user?: string, lease_ended?: boolean }} HistoryRecord */
@@ -69,9 +69,15 @@ export function historyPanel(key, { isRaw, current, restore }) {
   return { panel, open, changed };
 }
 
+/** Formats a time with its milliseconds and its zone, so that the CLI finds the same revision by it. @param {string} time */
+function localTime(time) {
+  const date = new Date(time);
+  return `${date.toLocaleString("sv")}.${String(date.getMilliseconds()).padStart(3, "0")} ${zone(date)}`;
+}
+
 /** Shows the local time and the author. Older revisions have neither. @param {HistoryRecord} record */
 const stamp = ({ time, user, lease_ended: hasLeaseEnded }) => time && h("span", { class: "quiet" },
-  " · ", h("time", { datetime: time, title: time }, new Date(time).toLocaleString("sv")), user && [" by ", plain(user)], hasLeaseEnded && " (lease ended)");
+  " · ", h("time", { datetime: time, title: time }, localTime(time)), user && [" by ", plain(user)], hasLeaseEnded && " (lease ended)");
 
 /** Returns the lines of each value. Long lines are split, so that no change is far from a line's start. @type {(values: Uint8Array[], isRaw: boolean) => string[][]} */
 function linesOf(values, isRaw) {

@@ -201,3 +201,10 @@ export function duration(ms) {
 }
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour12: false });
+
+/** Names the local time zone by its offset, such as UTC+02:00. @param {Date} date */
+export function zone(date) {
+  const minutes = -date.getTimezoneOffset();
+  const parts = [Math.trunc(Math.abs(minutes) / 60), Math.abs(minutes) % 60].map((part) => String(part).padStart(2, "0"));
+  return minutes ? `UTC${minutes < 0 ? "-" : "+"}${parts.join(":")}` : "UTC";
+}

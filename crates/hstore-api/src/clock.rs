@@ -1,56 +1,71 @@
-//! Reports a wall clock that disagrees with the other members or with the node's certificates.
-//!
-//! Each member publishes when it started by its current clock. With the uptime in its status
-//! report, that gives its clock at the time of the report, however old the published value is.
+//! Gives the cluster's time to the rest of the process, and reports wrong clocks.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
-use hstore_core::id::NodeId;
-use hstore_node::{Node, WallClock as _};
-use hstore_runtime::SystemClock;
+use hstore_core::clock_history::Doubt;
+use hstore_doctor::clocks;
+use hstore_node::Node;
+use hstore_term::clock;
 use hstore_tls::Security;
-use prost::Message;
+use hyper::header::{self, HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The rest of the process follows a step of the cluster's time after at most this long.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Larger offsets are logged.
-const OFFSET_MAX_S: f64 = 1.0;
+const OFFSET_US_MAX: u64 = 1_000_000;
 
 /// A lasting problem is logged again after this time.
 const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Follows `Vitals` in a member's status note, as a field that its readers skip.
-#[derive(Message)]
-struct Stamp {
-    #[prost(double, optional, tag = "2047")]
-    started_s: Option<f64>,
-}
+/// The time allowed for finding the revisions whose times are in doubt.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Only this many of the newest periods with doubtful times are reported.
+const DOUBTS_MAX: usize = 5;
+
+/// Returns the cluster's time in seconds since the Unix epoch.
 pub(crate) fn now_s() -> f64 {
-    SystemClock.since_epoch().as_secs_f64()
+    clock::now().as_secs_f64()
 }
 
-/// Adds this node's clock to its status note.
-pub(crate) fn stamp(mut note: Vec<u8>, uptime: Duration) -> Bytes {
-    let started_s = Some(now_s() - uptime.as_secs_f64());
-    note.extend(Stamp { started_s }.encode_to_vec());
-    note.into()
+/// Adds the `Date` header (RFC 9110, section 6.6.1). Clients use it in conditional requests, so it
+/// must come from the same clock as the stamps.
+pub(crate) fn add_date(headers: &mut HeaderMap) {
+    let now = httpdate::fmt_http_date(UNIX_EPOCH + clock::now());
+    if let Ok(now) = HeaderValue::try_from(now) {
+        headers.entry(header::DATE).or_insert(now);
+    }
 }
 
-/// Returns by how many seconds, at least, the clock of each reachable member is ahead.
-pub(crate) fn offsets() -> MutexGuard<'static, Vec<(NodeId, f64)>> {
-    static OFFSETS: Mutex<Vec<(NodeId, f64)>> = Mutex::new(Vec::new());
-    OFFSETS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Measures the clock offsets for the metrics, and logs what suggests a wrong clock. Never returns.
+/// Makes the process use the cluster's time, and logs what suggests a wrong clock. Never returns.
 pub async fn monitor_clock(node: Node, security: Security) {
+    tokio::join!(publish_time(&node), log_problems(&node, &security));
+}
+
+async fn publish_time(node: &Node) {
+    /// A process whose node has stopped no longer hears of a correction.
+    struct Reset;
+
+    impl Drop for Reset {
+        fn drop(&mut self) {
+            clock::set_cluster_time(None);
+        }
+    }
+
+    let _reset = Reset;
+    loop {
+        let time = node.cluster_time();
+        clock::set_cluster_time(time.is_known.then_some(time.now));
+        sleep(PUBLISH_INTERVAL).await;
+    }
+}
+
+async fn log_problems(node: &Node, security: &Security) {
     let mut warned: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         warned.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
@@ -72,27 +87,27 @@ pub async fn monitor_clock(node: Node, security: Security) {
                 );
             }
         }
-        for &(member, ahead_s) in &*offsets() {
-            if ahead_s.abs() > OFFSET_MAX_S && is_new(member.to_string()) {
-                let ahead_s = ahead_s.round();
+        for (member, ahead_us) in node.clock_offsets_us() {
+            if ahead_us.unsigned_abs() > OFFSET_US_MAX && is_new(member.to_string()) {
+                let ahead_s = (ahead_us as f64 / 1e6).round();
                 tracing::warn!(%member, ahead_s, "a member's clock differs from this node's; enable NTP on both hosts");
             }
         }
-        sleep(INTERVAL).await;
-        let measured = measure(&node).await;
-        *offsets() = measured;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn measure(node: &Node) -> Vec<(NodeId, f64)> {
-    let (me, sent_s) = (node.status().node, now_s());
-    let members = node.cluster(Instant::now() + REPORT_TIMEOUT).await;
-    let received_s = now_s();
-    let offsets = members.into_iter().filter_map(|member| {
-        let report = member.answer.filter(|_| member.node != me)?;
-        let clock_s = Stamp::decode(report.note).ok()?.started_s? + report.uptime.as_secs_f64();
-        // The report was made during the call, so a delay never counts as an offset.
-        Some((member.node, clock_s - clock_s.max(sent_s).min(received_s)))
-    });
-    offsets.collect()
+/// Returns the node's reports for `doctor`.
+pub(crate) async fn problems(node: &Node) -> Vec<String> {
+    let (time, mut problems) = (node.cluster_time(), Vec::new());
+    if time.is_disputed {
+        problems.push(clocks::DISAGREEMENT.to_owned());
+    }
+    problems.extend(clocks::offset_problem(time.own_ahead_us));
+    let doubts = node.doubtful_revisions(Instant::now() + SEARCH_TIMEOUT);
+    let doubts: Vec<Doubt> = doubts.await.unwrap_or_default();
+    let newest = &doubts[doubts.len().saturating_sub(DOUBTS_MAX)..];
+    let describe = |it: &Doubt| clocks::doubt_problem(&it.positions, it.ahead_ms);
+    problems.extend(newest.iter().map(describe));
+    problems
 }

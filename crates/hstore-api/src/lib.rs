@@ -3,11 +3,6 @@
 //! `listener` accepts connections, and `web` turns HTTP requests into gRPC calls. `dispatch` takes a
 //! call through the stages in `pipeline` to one of the `services`. Outside tests, the imports lead
 //! only from `listener` to `modes`, `web`, `dispatch`, `services` and `pipeline`, in that order.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod clock;

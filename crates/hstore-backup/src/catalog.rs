@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use hstore_core::id::{ClusterId, LogIndex};
 
 use crate::format::{ObjectName, Point, SegmentName, SnapshotName};
+use crate::lineage::Ancestor;
 
 /// An object with its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +50,8 @@ pub struct Catalog {
     segments: Vec<Object<SegmentName>>,
     has_head: bool,
     head: Option<Point>,
+    /// The clusters from which this one was recovered or restored.
+    pub(crate) ancestors: Vec<Ancestor>,
 }
 
 impl Catalog {
@@ -89,6 +92,7 @@ impl Catalog {
             segments: Vec::new(),
             has_head: false,
             head: None,
+            ancestors: Vec::new(),
         }
     }
 
@@ -116,6 +120,19 @@ impl Catalog {
     /// may refer to a segment that the listing lacks.
     pub fn set_head(&mut self, head: Point) {
         self.head = Some(head);
+    }
+
+    pub(crate) fn head(&self) -> Option<Point> {
+        self.head
+    }
+
+    /// Returns whether this cluster can be restored, and descends from that of `other`, which has
+    /// not run since.
+    pub(crate) fn has_replaced(&self, other: &Catalog) -> bool {
+        let is_unchanged = self
+            .ancestors
+            .contains(&Ancestor::new(other.cluster, other.head));
+        is_unchanged && other.head.is_some() && !self.snapshots.is_empty()
     }
 
     /// Returns the total size of the snapshots and segments.
@@ -218,12 +235,11 @@ impl Catalog {
     /// Returns the objects that are not needed to restore `time_us` or any later point. Deleting
     /// them in this order never creates a gap. The newest snapshot is always kept.
     pub fn expired(&self, time_us: u64) -> Vec<ObjectName> {
-        self.expired_ignoring(time_us, u64::MAX)
+        self.superseded_by(count_old(&self.snapshots, time_us, u64::MAX))
     }
 
-    /// Like `expired`, but a snapshot dated after `future_us` expires with the next one.
-    pub(crate) fn expired_ignoring(&self, time_us: u64, future_us: u64) -> Vec<ObjectName> {
-        let old = count_old(&self.snapshots, time_us, future_us);
+    /// Like `expired`, for the points from the last of the first `old` snapshots on.
+    pub(crate) fn superseded_by(&self, old: usize) -> Vec<ObjectName> {
         let Some((base, snapshots)) = self.snapshots[..old].split_last() else {
             return Vec::new();
         };
@@ -246,10 +262,16 @@ pub(crate) fn count_old(snapshots: &[Object<SnapshotName>], time_us: u64, future
 
 impl Range {
     fn extend(&mut self, point: Point) {
+        // Log order decides, because a wrong clock may have dated an earlier object later.
+        let is_newest = point.index >= self.last.index;
         self.last = Point {
             index: self.last.index.max(point.index),
             revision: self.last.revision.max(point.revision),
-            time_us: self.last.time_us.max(point.time_us),
+            time_us: if is_newest {
+                point.time_us
+            } else {
+                self.last.time_us
+            },
         };
     }
 }

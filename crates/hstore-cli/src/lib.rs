@@ -2,11 +2,6 @@
 //!
 //! `args` defines the arguments, `run` executes subcommands through the client library, `report`
 //! holds their results and `render` formats them. Results go to stdout, everything else to stderr.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a command-line tool uses real files and the real clock"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 mod app;

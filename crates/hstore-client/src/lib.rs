@@ -2,10 +2,6 @@
 //!
 // An unconditional include would recompile both programs whenever the README changes.
 #![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client runs outside the simulator and may use the application's tasks and clocks"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 mod admin;

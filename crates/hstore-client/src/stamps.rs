@@ -1,10 +1,11 @@
 //! Reads when revisions were made, and by whom.
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::Revision;
 use hstore_core::stamp::Stamp;
 use hstore_proto::hstore::v1::revisions_client::RevisionsClient;
-use hstore_proto::hstore::v1::{FindRevisionRequest, GetStampsRequest, KeyChange};
+use hstore_proto::hstore::v1::{
+    FindRevisionRequest, FindRevisionResponse, GetStampsRequest, KeyChange,
+};
 
 use crate::client::{Client, rpc};
 use crate::error::Error;
@@ -40,8 +41,10 @@ impl Client {
     }
 
     /// Returns the revision that was current at a time.
-    pub async fn find_revision(&self, request: FindRevisionRequest) -> Result<Revision, Error> {
-        let response = rpc!(self, Kind::Read, RevisionsClient::find_revision(request))?;
-        Ok(Revision(response.revision))
+    pub async fn find_revision(
+        &self,
+        request: FindRevisionRequest,
+    ) -> Result<FindRevisionResponse, Error> {
+        rpc!(self, Kind::Read, RevisionsClient::find_revision(request))
     }
 }

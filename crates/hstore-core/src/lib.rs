@@ -9,6 +9,8 @@ pub mod auth;
 #[doc(hidden)]
 pub mod capacity;
 pub mod change;
+#[doc(hidden)]
+pub mod clock_history;
 pub mod codec;
 pub mod command;
 pub mod concurrency;

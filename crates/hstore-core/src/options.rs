@@ -15,6 +15,11 @@ pub const OPTION_NAME_BYTES_MAX: usize = 64;
 /// The maximum length of an option's value.
 pub const OPTION_VALUE_BYTES_MAX: usize = 4096;
 
+/// The option in which a restore records the IDs of the clusters that the data came from. It is not
+/// a setting, so it is not listed.
+#[doc(hidden)]
+pub const RESTORED_FROM: &str = "restored-from";
+
 /// The options that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {

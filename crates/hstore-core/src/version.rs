@@ -40,6 +40,10 @@ impl ClusterVersion {
     #[doc(hidden)]
     pub const TOPOLOGY: ClusterVersion = ClusterVersion(5);
 
+    /// Logs the status of each entry's time, and lets that time decrease (ADR 0041).
+    #[doc(hidden)]
+    pub const CLUSTER_TIME: ClusterVersion = ClusterVersion(6);
+
     /// The highest version that an upgraded cluster reaches without a rollback window (ADR 0039).
     #[doc(hidden)]
     pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(5);

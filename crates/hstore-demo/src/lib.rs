@@ -9,11 +9,6 @@
 //! - No process or directory outlives the demo, however it exits.
 //! - Demo nodes and other nodes on this host do not discover each other.
 //! - The reported write results are verified by reads.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod action;

@@ -112,6 +112,9 @@ codes! {
     LinkFaulty = "link_faulty", "A link between two nodes carries heartbeats but not entries.";
     MemoryShort = "memory_short", "A voter has too little memory for the cluster's keys.";
     Unhealthy = "unhealthy", "A node fails its health check.";
+    ClockDisagreement = "clock_disagreement", "No majority of the voters agrees on the time.";
+    DoubtfulTimes = "doubtful_times", "Some revisions were dated by a clock that was wrong or unconfirmed.";
+    BackupPredecessor = "backup_predecessor", "The backup of a replaced cluster is kept.";
 }
 
 /// A diagnosed problem and its suggested fix.

@@ -2,7 +2,7 @@
 //! costs only a few seconds and does not affect the results of the others.
 
 use std::io;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join_all, join3, try_join};
 use hstore_client::MemberRef;
@@ -341,8 +341,7 @@ fn clock_offset(response: &ExamineResponse, before_us: i64, rtt: Duration) -> Cl
 }
 
 fn now_us() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_micros() as i64
+    hstore_term::clock::now().as_micros() as i64
 }
 
 fn examination(response: Result<ExamineResponse, Error>) -> Examination {

@@ -1,11 +1,6 @@
 //! `doctor`: probes every node, reports problems with their causes, and suggests fixes.
 //!
 //! [`gather`] collects facts as an ordinary client, and [`Diagnosis`] derives findings from them.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "probes use the real network and clock"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 mod checks;
@@ -25,7 +20,7 @@ pub use checks::slow_link::problem as slow_link_problem;
 #[doc(hidden)]
 pub use checks::upgrade::describe_window;
 #[doc(hidden)]
-pub use checks::{expiry as certificate_expiry, limit_problem, progress, reported};
+pub use checks::{clocks, expiry as certificate_expiry, limit_problem, progress, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};

@@ -2,11 +2,6 @@
 //!
 //! Nodes hold only [`Recipients`], which are public keys. The commands that read a backup need one
 //! of the matching [`Identities`].
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "identities are read from files"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod decrypt;

@@ -6,11 +6,6 @@
 //! - Revisions match etcd's exactly, or the import fails.
 //! - No listener is open, so hstore clients cannot write during the import.
 //! - An interrupted import can be resumed.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod auth;

@@ -10,10 +10,6 @@
 //! - Without rules, the proxy only adds one hop of latency.
 //! - Dropping the proxy closes all listeners and connections.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the proxy uses real sockets and inspects real processes"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 mod addresses;

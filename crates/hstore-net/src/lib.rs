@@ -2,13 +2,11 @@
 //! registry of local nodes. This crate sends no RPCs.
 //!
 //! Applications use `hstore-client`, which re-exports the types that they need.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 pub mod address;
+#[doc(hidden)]
+pub mod clock;
 mod deprecated;
 pub mod dial;
 #[doc(hidden)]

@@ -21,6 +21,7 @@
 mod background;
 mod capacity;
 mod client;
+mod cluster_time;
 mod concurrency;
 mod config;
 mod damage;
@@ -53,6 +54,8 @@ mod watch;
 
 pub use client::ClientId;
 #[doc(hidden)]
+pub use cluster_time::{ClusterTime, add_clock_to_note};
+#[doc(hidden)]
 pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, NodeOptions, ResponseLimits};
@@ -68,7 +71,7 @@ pub use env::{
 pub use error::{AcceptError, Halt, NodeError, StartError, StopReason};
 pub use fuzz::fuzz_peer_frame;
 #[doc(hidden)]
-pub use hstore_storage::store::TimeRefusal;
+pub use hstore_storage::store::{Selection, TimeRefusal};
 pub use identity::{Identity, IdentityError, Stage};
 pub use local_member::EffectiveSettings;
 #[doc(hidden)]
@@ -81,7 +84,7 @@ pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
 #[doc(hidden)]
-pub use raft::{FOLLOWER_COMMIT, is_vote_outdated};
+pub use raft::{FOLLOWER_COMMIT, entry_times, is_vote_outdated};
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};

@@ -1,7 +1,8 @@
-//! The wall clock, used for display.
+//! The wall clock of this host.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use hstore_net::clock;
 use hstore_node::WallClock;
 
 /// The operating system's wall clock.
@@ -10,9 +11,10 @@ pub struct SystemClock;
 
 impl WallClock for SystemClock {
     fn since_epoch(&self) -> Duration {
-        // The value is only displayed, so a clock set before 1970 is not an error.
-        SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default()
+        clock::host_time()
+    }
+
+    fn since_boot(&self) -> Option<Duration> {
+        Some(clock::since_boot())
     }
 }

@@ -1,9 +1,4 @@
 //! Runs a node on a real host: threads, the clock, the peer transport and the data directory.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 pub mod bootstrap;

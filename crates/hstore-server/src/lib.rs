@@ -3,11 +3,6 @@
 //!
 //! This crate assembles `hstore-runtime` and `hstore-api` around a node. It must not contain store
 //! logic. Imports lead only from `commands` to `args`, the daemon in `serve`, and `reach`.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod args;

@@ -1,7 +1,6 @@
 //! Command-line tests that need no running node: exit codes, output streams, text and JSON errors,
 //! and setting precedence.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::disallowed_methods, reason = "the tests spawn real processes")]
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,10 +1,5 @@
 //! Terminal conventions shared by hstore's programs: exit codes, errors, prompts, output, tables
 //! and units.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "this crate performs the I/O that the deterministic crates must avoid"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 pub mod decode;
@@ -25,6 +20,9 @@ pub mod timestamp;
 pub mod units;
 #[doc(hidden)]
 pub mod yaml;
+
+#[doc(hidden)]
+pub use hstore_net::clock;
 
 pub use error::{CommandError, IoContext};
 pub use exit::Exit;

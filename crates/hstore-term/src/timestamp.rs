@@ -1,35 +1,36 @@
 //! Parses and formats points in time, as microseconds since the Unix epoch.
 //!
-//! Invariant: nothing is guessed. A time without a UTC offset, and a date whose day and month could
-//! be swapped, are rejected.
+//! Invariant: nothing is guessed. A zone name, a local time that occurs twice, and a date whose day
+//! and month could be swapped, are rejected.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use chrono::{DateTime, Local, TimeZone as _};
 use hstore_core::stamp::Stamp;
-use time::{Date, Month, OffsetDateTime, Time, UtcOffset};
+use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
 
 use crate::units::parse_duration;
 
 const MONTHS: &str =
     "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
+const DAY_US: u64 = 86_400_000_000;
 
 /// The reason why a text is not a point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimestampError {
     /// The text has no known format, or is not a valid date since 1970.
-    #[error("expected a time such as 2030-05-17T14:30:00Z, '2030-05-17 16:30 +02:00' or '10m ago'")]
+    #[error("expected a time such as 2030-05-17T14:30:00Z, 'yesterday 16:30', 15:41 or '10m ago'")]
     Invalid,
-    /// The text has no UTC offset.
+    /// The text has no UTC offset, and does not name one local time.
     #[error("the time zone is missing or ambiguous; append Z for UTC, or an offset such as +02:00")]
     NoOffset,
 }
 
 /// Returns the current time.
 pub fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_micros() as u64)
+    crate::clock::now().as_micros() as u64
 }
 
 /// Formats a time as RFC 3339 in UTC.
@@ -60,33 +61,54 @@ pub fn add_stamp(object: &mut serde_json::Value, stamp: &Stamp) {
     }
 }
 
-/// Parses a date and time with a UTC offset, `@SECONDS`, or a duration before `now_us` such as
-/// `10m ago`.
+/// Parses a time of day with an optional date and UTC offset, `@SECONDS`, or a duration before
+/// `now_us` such as `10m ago` or `yesterday`. The defaults are today and the local time zone.
 pub fn parse(text: &str, now_us: u64) -> Result<u64, TimestampError> {
+    parse_in(text, now_us, |local| {
+        let local = DateTime::from_timestamp(local.assume_utc().unix_timestamp(), 0)?.naive_utc();
+        let offset = *Local.from_local_datetime(&local).single()?.offset();
+        UtcOffset::from_whole_seconds(offset.local_minus_utc()).ok()
+    })
+}
+
+/// Returns the UTC offset of a local time, unless a change of the offset skips or repeats it.
+type Zone = fn(PrimitiveDateTime) -> Option<UtcOffset>;
+
+fn parse_in(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
     let text = text
         .trim()
         .trim_matches(['"', '[', ']'])
         .to_ascii_lowercase();
     let time_us = if let Some(duration) = text.strip_suffix("ago") {
         parse_age(duration).and_then(|age_us| now_us.checked_sub(age_us))
+    } else if text == "yesterday" {
+        now_us.checked_sub(DAY_US)
     } else if let Some(seconds) = text.strip_prefix('@') {
         parse_seconds(seconds)
     } else {
-        return parse_date_time(&text);
+        return parse_date_time(&text, now_us, zone);
     };
     time_us.ok_or(TimestampError::Invalid)
 }
 
 fn parse_age(text: &str) -> Option<u64> {
     let mut text = text.to_owned();
-    let units = ["second", "sec", "minute", "min", "hour", "hr", "day"];
+    let units = [
+        "second", "sec", "minute", "min", "hour", "hr", "day", "week",
+    ];
     for unit in units {
         let letter = &unit[..1];
         text = text
             .replace(&format!("{unit}s"), letter)
             .replace(unit, letter);
     }
-    Some(parse_duration(&text)?.as_micros() as u64)
+    let Some((weeks, rest)) = text.split_once('w') else {
+        return Some(parse_duration(&text)?.as_micros() as u64);
+    };
+    let weeks = parse_duration(&format!("{weeks}d"))?.checked_mul(7)?;
+    let rest = Some(rest.trim()).filter(|it| !it.is_empty());
+    let age = weeks.checked_add(rest.map_or(Some(Duration::ZERO), parse_duration)?)?;
+    age.as_micros().try_into().ok()
 }
 
 /// Parses decimal seconds into microseconds, and drops further digits.
@@ -102,7 +124,7 @@ fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn parse_date_time(text: &str) -> Result<u64, TimestampError> {
+fn parse_date_time(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
     let (before, clock, after) = split_at_clock(text).ok_or(TimestampError::Invalid)?;
     let mut date: Vec<&str> = before.split(['-', '/', ',', ' ']).collect();
     let (mut offset, mut is_afternoon, mut has_zone_name) = (None, None, false);
@@ -123,14 +145,35 @@ fn parse_date_time(text: &str) -> Result<u64, TimestampError> {
             return Err(TimestampError::Invalid);
         }
     }
-    let local = parse_date(&date).zip(parse_clock(clock, is_afternoon));
-    let (date, time) = local.ok_or(TimestampError::Invalid)?;
-    let offset = offset.ok_or(TimestampError::NoOffset)?;
-    let nanos = date
-        .with_time(time)
-        .assume_offset(offset)
-        .unix_timestamp_nanos();
+    let time = parse_clock(clock, is_afternoon).ok_or(TimestampError::Invalid)?;
+    let offset_at = |local| offset.or_else(|| zone(local).filter(|_| !has_zone_name));
+    date.retain(|word| !word.is_empty());
+    let today = || today(now_us, offset_at);
+    let date = match date[..] {
+        [] | ["today"] => today().ok_or(TimestampError::NoOffset)?.into(),
+        ["yesterday"] => today().ok_or(TimestampError::NoOffset)?.previous_day(),
+        _ => parse_date(&date),
+    };
+    let local = date.ok_or(TimestampError::Invalid)?.with_time(time);
+    let offset = offset_at(local).ok_or(TimestampError::NoOffset)?;
+    let nanos = local.assume_offset(offset).unix_timestamp_nanos();
     u64::try_from(nanos / 1000).map_err(|_before_1970| TimestampError::Invalid)
+}
+
+/// Returns the last date that has begun in a zone.
+fn today(now_us: u64, offset_at: impl Fn(PrimitiveDateTime) -> Option<UtcOffset>) -> Option<Date> {
+    let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_us) * 1000).ok()?;
+    let dates = [
+        now.date().next_day(),
+        Some(now.date()),
+        now.date().previous_day(),
+    ];
+    dates.into_iter().flatten().find(|date| {
+        // Some zones change their offset at midnight, but none at noon.
+        let offset =
+            offset_at(date.midnight()).or_else(|| offset_at(date.with_hms(12, 0, 0).ok()?));
+        offset.is_some_and(|it| date.midnight().assume_offset(it) <= now)
+    })
 }
 
 /// Returns the text before the time of day, the time of day, and the text after it.
@@ -233,14 +276,42 @@ mod tests {
         assert_eq!(parse(&text, 0), Ok(TIME_US + 1_000_020));
     }
 
+    /// Two hours ahead of UTC. The hour from 02:00 occurs twice.
+    fn zone(local: PrimitiveDateTime) -> Option<UtcOffset> {
+        UtcOffset::from_hms(2, 0, 0)
+            .ok()
+            .filter(|_| local.hour() != 2)
+    }
+
+    #[test]
+    fn date_and_zone_default_to_the_local_ones() {
+        // It is 00:30 on the next local day.
+        let (hour_us, now_us) = (DAY_US / 24, TIME_US + DAY_US / 3);
+        for (text, expected) in [
+            ("2030-05-17 16:30", TIME_US),
+            ("2030-05-17 16:30:00.000 GMT+2", TIME_US),
+            ("yesterday 16:30", TIME_US),
+            ("14:30Z", TIME_US),
+            ("00:30:00", now_us),
+            ("today 16:30", TIME_US + DAY_US),
+            ("yesterday", now_us - DAY_US),
+            ("1w ago", now_us - 7 * DAY_US),
+            ("2 weeks 1 hour ago", now_us - 14 * DAY_US - hour_us),
+        ] {
+            assert_eq!(parse_in(text, now_us, zone), Ok(expected), "{text}");
+        }
+    }
+
     #[test]
     fn time_zone_is_never_guessed() {
         for text in [
-            "2030-05-17 14:30",
-            "2030-05-17T14:30:00",
+            "2030-10-27 02:30",
+            "02:30",
             "2030-05-17 14:30 CST",
+            "14:30 CST",
         ] {
-            assert_eq!(parse(text, 0), Err(TimestampError::NoOffset), "{text}");
+            let result = parse_in(text, TIME_US, zone);
+            assert_eq!(result, Err(TimestampError::NoOffset), "{text}");
         }
     }
 
@@ -252,7 +323,8 @@ mod tests {
             "10m",
             "10 ago",
             "9 months ago",
-            "14:30Z",
+            "w ago",
+            "tomorrow 14:30",
             "2030-05-17",
             "05/06/2030 14:30Z",
             "2030-02-30T14:30Z",

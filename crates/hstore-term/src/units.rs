@@ -106,6 +106,21 @@ pub fn duration_arg(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "expected a duration such as 500ms, 30s or 1h30m".to_owned())
 }
 
+/// Parses a revision from `min` on. It may have the thousands separators that the dashboard shows.
+#[doc(hidden)]
+pub fn revision_arg(text: &str, min: i64) -> Result<i64, String> {
+    let mut groups = text.split(',');
+    let is_grouped = groups.next().is_some_and(|it| (1..=3).contains(&it.len()))
+        && groups.all(|it| it.len() == 3);
+    let digits = if is_grouped {
+        text.replace(',', "")
+    } else {
+        text.to_owned()
+    };
+    let revision = digits.parse().ok().filter(|it| *it >= min);
+    revision.ok_or_else(|| format!("expected a revision from {min} on"))
+}
+
 fn is_numeric(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }

@@ -169,7 +169,6 @@ impl fmt::Debug for Issued {
 #[cfg(test)]
 mod tests {
     use hstore_net::x509::Verifier;
-    use tokio_rustls::rustls::pki_types::UnixTime;
 
     use super::*;
     use crate::validity::CA_LIFETIME;
@@ -195,7 +194,11 @@ mod tests {
             let issued = trust.issue_node("node", Vec::new(), CA_LIFETIME).unwrap();
             let chain = issued.parse().unwrap().cert;
             roots
-                .verify_client(&chain[0], &chain[1..], UnixTime::now())
+                .verify_client(
+                    &chain[0],
+                    &chain[1..],
+                    hstore_net::clock::certificate_time(),
+                )
                 .unwrap();
         }
     }

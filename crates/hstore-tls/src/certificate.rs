@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::time::SystemTime;
 
 use hstore_proto::hstore::v1::CertificateInfo;
 use ring::digest::{SHA256, digest};
@@ -125,6 +124,5 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 
 /// Returns the Unix time in seconds.
 pub(crate) fn now_s() -> i64 {
-    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_secs() as i64)
+    hstore_net::clock::now().as_secs().cast_signed()
 }

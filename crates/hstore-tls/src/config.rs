@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hstore_net::clock::time_provider;
 use hstore_proto::hstore::v1::CertificateInfo;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
@@ -66,7 +67,7 @@ impl Protocol {
         identity: CertifiedKey,
     ) -> Result<Arc<ServerConfig>, SecurityError> {
         let verifier = Capturing::new(verifier);
-        let mut config = ServerConfig::builder_with_provider(self.provider()?)
+        let mut config = ServerConfig::builder_with_details(self.provider()?, time_provider())
             .with_protocol_versions(&self.versions())?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
@@ -82,7 +83,7 @@ impl Protocol {
         verifier: Arc<dyn ServerCertVerifier>,
         identity: Option<CertifiedKey>,
     ) -> Result<Arc<ClientConfig>, SecurityError> {
-        let builder = ClientConfig::builder_with_provider(self.provider()?)
+        let builder = ClientConfig::builder_with_details(self.provider()?, time_provider())
             .with_protocol_versions(&self.versions())?
             .dangerous()
             .with_custom_certificate_verifier(verifier);

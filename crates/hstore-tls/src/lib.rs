@@ -5,11 +5,6 @@
 //! while the node runs. All cryptography is done by rustls, rcgen, ring and RustCrypto.
 //!
 //! [ADR 0018]: ../../../docs/adr/0018-tls-and-bootstrap.md
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "certificates are checked against the wall clock"
-)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 mod authority;

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
@@ -272,7 +272,7 @@ impl Security {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let mut handshake = Handshake {
             chain: chain.to_vec(),
-            time: UnixTime::now(),
+            time: hstore_net::clock::certificate_time(),
             is_managed: config.trust.is_some(),
             credential: chain.first().and_then(credential_id),
             revocation_error: self.revocation_error(port),

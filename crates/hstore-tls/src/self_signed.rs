@@ -20,7 +20,7 @@ use crate::certificate::{Fields, now_s};
 use crate::config::Config;
 use crate::error::{SecurityError, TrustError};
 use crate::revocation::forward_signatures;
-use crate::validity::EARLIEST_S;
+use crate::validity::{self, EARLIEST_S};
 
 /// Creates a certificate for `hosts` and its key at the given paths, unless both files exist.
 /// One that was dated by an unset clock is replaced. Returns whether it created them.
@@ -52,7 +52,7 @@ fn is_misdated(certificate: &Path) -> bool {
 }
 
 fn generate(hosts: Vec<String>, years: u16) -> Result<(String, String), TrustError> {
-    let (key, now) = (KeyPair::generate()?, OffsetDateTime::now_utc());
+    let (key, now) = (KeyPair::generate()?, validity::now());
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hstore_net::pem::{self, TlsError};
 use hstore_net::x509::{Verifier, certified_key};
 use hstore_proto::hstore::v1::CertificateInfo;
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -165,7 +165,9 @@ impl PortFiles {
             let identity = read_identity(files)?;
             note(role, &files.0, &identity.cert[..1]);
             // This is not an error, because the remote ends may trust other certificates.
-            if let Some(reason) = roots.find_defect(&identity.cert, UnixTime::now()) {
+            if let Some(reason) =
+                roots.find_defect(&identity.cert, hstore_net::clock::certificate_time())
+            {
                 let file = files.0.display();
                 tracing::warn!(%file, %reason, "peers and clients may refuse this certificate");
             }

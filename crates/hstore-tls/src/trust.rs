@@ -203,9 +203,14 @@ impl Trust {
         credential: Option<u64>,
     ) -> Result<Issued, TrustError> {
         check_lifetime(lifetime, CA_LIFETIME)?;
-        let mut issued =
-            self.authority
-                .issue(user, Vec::new(), validity::from_now(lifetime), credential)?;
+        // From cluster version 3 on, only a node's local administrator has an unlisted certificate.
+        let validity = match credential {
+            Some(_) => validity::from_now(lifetime),
+            None => validity::of_own_certificate(lifetime),
+        };
+        let mut issued = self
+            .authority
+            .issue(user, Vec::new(), validity, credential)?;
         let cross_signed = self.rotation.iter().map(|rotation| &*rotation.cross_signed);
         issued.certificate_pem.extend(cross_signed);
         Ok(issued)
@@ -219,9 +224,9 @@ impl Trust {
         hosts: Vec<String>,
         lifetime: Duration,
     ) -> Result<Issued, TrustError> {
-        let mut issued = self
-            .authority
-            .issue(name, hosts, validity::from_now(lifetime), None)?;
+        let mut issued =
+            self.authority
+                .issue(name, hosts, validity::of_own_certificate(lifetime), None)?;
         match &self.rotation {
             None => issued.certificate_pem += &self.authority.usable_certificate(),
             Some(rotation) => {

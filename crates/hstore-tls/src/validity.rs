@@ -18,16 +18,34 @@ const BACKDATE_MAX: Duration = Duration::from_hours(26);
 
 pub(crate) type Validity = Range<OffsetDateTime>;
 
-/// Returns the period of a certificate that is renewed or reissued.
+pub(crate) fn now() -> OffsetDateTime {
+    OffsetDateTime::UNIX_EPOCH + hstore_net::clock::now()
+}
+
+/// Returns the period of a user's credential.
 pub(crate) fn from_now(lifetime: Duration) -> Validity {
-    let now = OffsetDateTime::now_utc();
-    (now - BACKDATE_MAX.min(lifetime / 10)).max(OffsetDateTime::UNIX_EPOCH)..now + lifetime
+    spanning(now(), now(), lifetime)
+}
+
+/// Returns the period of a certificate that a node renews for itself. While its own clock differs
+/// from the cluster's time, either may be right, so the certificate is valid by both.
+pub(crate) fn of_own_certificate(lifetime: Duration) -> Validity {
+    let (cluster, host) = (
+        now(),
+        OffsetDateTime::UNIX_EPOCH + hstore_net::clock::host_time(),
+    );
+    spanning(cluster.min(host), cluster.max(host), lifetime)
+}
+
+fn spanning(earliest: OffsetDateTime, latest: OffsetDateTime, lifetime: Duration) -> Validity {
+    let start = earliest - BACKDATE_MAX.min(lifetime / 10);
+    start.max(OffsetDateTime::UNIX_EPOCH)..latest + lifetime
 }
 
 /// Returns the period of a new CA. Its copies must stay valid when the clock is corrected, and an
 /// early start grants nothing, because the key did not exist.
 pub(crate) fn of_new_ca() -> Validity {
-    of_ca_until((OffsetDateTime::now_utc() + CA_LIFETIME).unix_timestamp())
+    of_ca_until((now() + CA_LIFETIME).unix_timestamp())
 }
 
 pub(crate) fn of_ca_until(expires_s: i64) -> Validity {

@@ -11,7 +11,7 @@ use crate::releases::{RELEASES, Release};
 use crate::soak::{self, Size};
 
 /// The default size of the soak's runs, by their full size. The others have only one size.
-const SHORT_RUNS: [(&str, &str); 13] = [
+const SHORT_RUNS: [(&str, &str); 14] = [
     // CI runs the first 150 seeds.
     ("sim --seeds 1000", "sim --from 151 --seeds 250"),
     (
@@ -34,6 +34,10 @@ const SHORT_RUNS: [(&str, &str); 13] = [
     (
         "sim --scenario progress --seeds 2000",
         "sim --scenario progress --seeds 150 --no-regressions",
+    ),
+    (
+        "sim --scenario clocks --seeds 2000",
+        "sim --scenario clocks --seeds 200 --no-regressions",
     ),
     (
         "chaos --rounds kill=500,power=300",

@@ -240,6 +240,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         let slot = Arc::clone(&self.slot);
         async move {
             let mut response = response.await?;
+            crate::clock::add_date(response.headers_mut());
             if let Some(permit) = response.body().permit() {
                 slot.delivery.set_permit(&permit);
             }

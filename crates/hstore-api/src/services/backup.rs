@@ -27,6 +27,7 @@ implement!(
                 error: status.error,
                 gap: status.gap,
                 warnings: status.warnings,
+                predecessors: status.predecessors,
             }))
         }
     }

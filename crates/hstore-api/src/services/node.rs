@@ -54,6 +54,8 @@ implement!(
                 ));
             }
             response.problems.extend(progress_problems(&self.node));
+            let clock_problems = crate::clock::problems(&self.node).await;
+            response.problems.extend(clock_problems);
             response
                 .problems
                 .extend(self.stats_history.limits.problems());

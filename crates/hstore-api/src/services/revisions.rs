@@ -1,5 +1,6 @@
 //! hstore's Revisions service: the times and authors of revisions.
 
+use hstore_core::clock_history::TimeQuery;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_node::{Node, TimeRefusal};
@@ -8,7 +9,7 @@ use hstore_proto::hstore::v1::{
     FindRevisionRequest, FindRevisionResponse, GetStampsRequest, GetStampsResponse, Stamp,
 };
 use hstore_proto::status::{self, failure};
-use hstore_term::timestamp::{self, format_millis};
+use hstore_term::timestamp::format_millis;
 use tonic::{Request, Response, Status};
 
 use crate::errors::{node_error, with_remedy};
@@ -17,7 +18,7 @@ use crate::pipeline::call::{CallContext, RpcResult};
 /// Each change can cost a block read.
 const CHANGES_MAX: usize = 128;
 
-/// How far the clock of a client or a leader may be ahead of this node's.
+/// How far the clock of a client may be ahead of the cluster's time.
 const CLOCK_OFFSET_MAX_MS: u64 = 60_000;
 
 pub(crate) struct RevisionsService {
@@ -65,48 +66,74 @@ implement!(
             request: Request<FindRevisionRequest>,
         ) -> RpcResult<FindRevisionResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let (request, now_ms) = (request.into_inner(), timestamp::now() / 1000);
-            let time_ms = if request.is_age {
-                now_ms.saturating_sub(request.time_ms)
-            } else {
-                request.time_ms
-            };
+            let request = request.into_inner();
             let ready = if request.serializable {
                 self.node.recovered(call.deadline).await
             } else {
                 self.node.caught_up(call.deadline).await
             };
             ready.map_err(node_error)?;
-            let latest_ms = now_ms + CLOCK_OFFSET_MAX_MS;
+            let now = self.node.cluster_time();
+            let time_ms = match (request.is_age, now.is_known) {
+                (true, true) => now.now_ms().saturating_sub(request.time_ms),
+                (true, false) => return Err(no_agreed_time()),
+                (false, _) => request.time_ms,
+            };
             // The error for a future time names the oldest one too.
-            let wanted_ms = if time_ms > latest_ms { 0 } else { time_ms };
-            let found = self
-                .node
-                .revision_at(&call.principal, [wanted_ms, latest_ms], call.deadline)
-                .await;
-            match found.map_err(node_error)? {
-                Ok(Revision(revision)) => Ok(Response::new(FindRevisionResponse { revision })),
-                Err(refusal) => Err(explain(refusal, time_ms, now_ms)),
+            let is_future = time_ms > now.now_ms() + CLOCK_OFFSET_MAX_MS;
+            let query = TimeQuery {
+                time_ms: if is_future { 0 } else { time_ms },
+                is_age: request.is_age,
+            };
+            let found = self.node.revision_at(
+                &call.principal,
+                query,
+                request.for_compaction,
+                call.deadline,
+            );
+            match found.await.map_err(node_error)? {
+                Err(TimeRefusal::NoTimes) => Err(explain(TimeRefusal::NoTimes, time_ms)),
+                found if is_future => Err(future_time(time_ms, now.now_ms(), found.err())),
+                Ok(found) => Ok(Response::new(FindRevisionResponse {
+                    revision: found.revision.0,
+                    time_ms: found.time_ms,
+                })),
+                Err(refusal) => Err(explain(refusal, time_ms)),
             }
         }
     }
 );
 
-fn explain(refusal: TimeRefusal, time_ms: u64, now_ms: u64) -> Status {
+fn refuse(code: ErrorCode, message: String) -> Status {
+    with_remedy(code, status::text(code), message)
+}
+
+fn no_agreed_time() -> Status {
+    let message = "an age needs the current time, but this node knows none on which a majority of \
+                   the voters agrees; pass a revision, or run `hstore-cli doctor`";
+    refuse(ErrorCode::InvalidArgument, message.to_owned())
+}
+
+fn future_time(time_ms: u64, now_ms: u64, of_earliest: Option<TimeRefusal>) -> Status {
     let [time, now] = [time_ms, now_ms].map(format_millis);
-    let (code, message) = match refusal {
-        TimeRefusal::NoTimes => (
+    let history = match of_earliest {
+        Some(TimeRefusal::TooOld(oldest)) if oldest <= now_ms => {
+            format!("spans {} to", format_millis(oldest))
+        }
+        _ => "ends at".to_owned(),
+    };
+    let message = format!("{time} is in the future; the history {history} {now}");
+    refuse(ErrorCode::FutureRevision, message)
+}
+
+fn explain(refusal: TimeRefusal, time_ms: u64) -> Status {
+    let time = format_millis(time_ms);
+    match refusal {
+        TimeRefusal::NoTimes => refuse(
             ErrorCode::Unsupported,
             "revisions have no times until every member is upgraded; pass a revision".to_owned(),
         ),
-        TimeRefusal::TooOld(oldest) if time_ms > now_ms => (
-            ErrorCode::FutureRevision,
-            format!(
-                "{time} is in the future; the history spans {} to {now}",
-                format_millis(oldest)
-            ),
-        ),
-        TimeRefusal::TooOld(oldest) => (
+        TimeRefusal::TooOld(oldest) => refuse(
             ErrorCode::Compacted,
             format!(
                 "{time} is before the oldest time in the history, which is {}; pass a later time \
@@ -114,14 +141,28 @@ fn explain(refusal: TimeRefusal, time_ms: u64, now_ms: u64) -> Status {
                 format_millis(oldest)
             ),
         ),
-        TimeRefusal::ClockAhead(recorded) => (
-            ErrorCode::FutureRevision,
+        TimeRefusal::Ambiguous([first, last]) => refuse(
+            ErrorCode::InvalidArgument,
             format!(
-                "a leader's clock has recorded the time {}, but this node's shows {now}; correct \
-                 the clocks, and pass a revision",
-                format_millis(recorded)
+                "cannot tell the revision at {time}, because the clocks have stepped or disagreed; \
+                 the candidates are revisions {first} to {last}; find the right one with \
+                 `hstore-cli history`, and pass it instead of the time"
             ),
         ),
-    };
-    with_remedy(code, status::text(code), message)
+        TimeRefusal::ClockAhead([first, last]) => refuse(
+            ErrorCode::FutureRevision,
+            format!(
+                "cannot tell the revision at {time}, because a fast clock has dated revisions in \
+                 the future; pass one of revisions {first} to {last} instead. New revisions get \
+                 the right time once the rollback window has ended; see `hstore-server upgrade status`"
+            ),
+        ),
+        TimeRefusal::AgeUnconfirmed(revision) => refuse(
+            ErrorCode::Compacted,
+            format!(
+                "by the cluster's running time, no revision in the history is as old as {time}; if \
+                 the clocks are right, pass revision {revision}"
+            ),
+        ),
+    }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
+use hstore_core::options::RESTORED_FROM;
 use hstore_core::options::{OPTION_VALUE_BYTES_MAX, SetOption};
 use hstore_core::settings::{
     ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
@@ -114,7 +115,8 @@ implement!(
                 version: setting.version.0,
             });
             let options = settings.options();
-            let options = options.iter().map(|(name, value)| v1::Setting {
+            let listed = options.iter().filter(|(name, _)| *name != RESTORED_FROM);
+            let options = listed.map(|(name, value)| v1::Setting {
                 key: name.to_owned(),
                 node_id: 0,
                 value: self.visible(&call.principal, name, value),

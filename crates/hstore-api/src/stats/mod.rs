@@ -31,7 +31,7 @@ pub(crate) use self::day::DAY_METADATA;
 pub(crate) use self::history::StatsHistory;
 pub(crate) use self::limits::Limits;
 use self::window::{Sample, Window};
-use crate::{clock, descriptors};
+use crate::descriptors;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -68,8 +68,9 @@ pub(crate) async fn run_sampler(
         stats.problems.extend(history.limits.problems());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
-        let note = [stats.encode_to_vec(), history.timeline.note()].concat();
-        node.write_note(clock::stamp(note, status.uptime));
+        let mut note = [stats.encode_to_vec(), history.timeline.note()].concat();
+        hstore_node::add_clock_to_note(&mut note, hstore_term::clock::host_time(), status.uptime);
+        node.write_note(note.into());
     }
 }
 

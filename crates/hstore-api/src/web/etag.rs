@@ -1,7 +1,9 @@
-//! Conditional requests: `ETag`, `If-Match` and `If-None-Match` (RFC 9110, section 13).
+//! Parses and evaluates the headers of conditional requests (RFC 9110, section 13).
 //!
 //! A key's entity tag is its quoted modification revision. Unquoted tags are also accepted, because
 //! they are easier to type.
+
+use std::time::UNIX_EPOCH;
 
 use hstore_core::error::ErrorCode;
 use hyper::StatusCode;
@@ -9,7 +11,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use super::problem::Problem;
 
-/// The precondition of a write.
+/// A precondition that the store can check as it applies a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
@@ -25,138 +27,272 @@ pub(super) fn tag(revision: i64) -> HeaderValue {
         .unwrap_or_else(|_invalid| HeaderValue::from_static("\"\""))
 }
 
-/// Parses the precondition of a write to a key, for which revision 0 is invalid.
-pub(super) fn key_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
-    match parse_condition(headers)? {
-        Condition::At(0) => Err(Problem::invalid(
-            "no key has revision 0; use If-None-Match: * to require that the key does not exist",
-        )),
-        condition => Ok(condition),
-    }
+/// The conditional headers of a request. Dates are in milliseconds since the Unix epoch.
+#[derive(Debug)]
+pub(super) struct Preconditions {
+    if_match: Option<Tags>,
+    if_none_match: Option<Tags>,
+    /// Absent beside `If-Match`, which takes precedence.
+    unmodified_since_ms: Option<u64>,
+    /// Absent on a write, and beside `If-None-Match`, which takes precedence.
+    modified_since_ms: Option<u64>,
 }
 
-/// Parses the precondition of a write. Tag 0 denotes a resource that was never modified.
-pub(super) fn parse_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
-    let if_match = parse_tag(headers, &header::IF_MATCH)?;
-    let if_none_match = parse_tag(headers, &header::IF_NONE_MATCH)?;
-    match (if_match, if_none_match) {
-        (None, None) => Ok(Condition::Always),
-        (Some(Tag::Any), None) => Ok(Condition::Present),
-        (Some(Tag::Revision(revision)), None) => Ok(Condition::At(revision)),
-        (None, Some(Tag::Any)) => Ok(Condition::Absent),
-        (None, Some(Tag::Revision(_))) => {
-            Err(Problem::invalid("If-None-Match must be * on a write"))
-        }
-        (Some(_), Some(_)) => Err(Problem::invalid(
-            "If-Match and If-None-Match cannot be combined",
-        )),
-    }
-}
-
-/// Returns whether `If-None-Match` matches `revision`. Fails with 412 on an `If-Match` mismatch.
-pub(super) fn is_not_modified(headers: &HeaderMap, revision: i64) -> Result<bool, Problem> {
-    if let Some(tag) = parse_tag(headers, &header::IF_MATCH)?
-        && !tag.matches(revision)
-    {
-        let message = format!("the key is at revision {revision}");
-        let problem = Problem::new(ErrorCode::Conflict, message);
-        return Err(problem.status(StatusCode::PRECONDITION_FAILED));
-    }
-    let cached = parse_tag(headers, &header::IF_NONE_MATCH)?;
-    Ok(cached.is_some_and(|tag| tag.matches(revision)))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tag {
+#[derive(Debug, PartialEq, Eq)]
+enum Tags {
     Any,
-    Revision(i64),
+    /// The revisions among the listed tags.
+    Listed(Vec<i64>),
 }
 
-impl Tag {
-    fn matches(self, revision: i64) -> bool {
-        match self {
-            Tag::Any => true,
-            Tag::Revision(tagged) => tagged == revision,
+impl Tags {
+    fn matches(&self, revision: Option<i64>) -> bool {
+        revision.is_some_and(|revision| match self {
+            Tags::Any => true,
+            Tags::Listed(revisions) => revisions.contains(&revision),
+        })
+    }
+}
+
+impl Preconditions {
+    pub(super) fn of_read(headers: &HeaderMap) -> Result<Preconditions, Problem> {
+        let if_match = parse_tags(headers, &header::IF_MATCH)?;
+        let if_none_match = parse_tags(headers, &header::IF_NONE_MATCH)?;
+        let date = |name, tags: &Option<Tags>| parse_date(headers, name).filter(|_| tags.is_none());
+        Ok(Preconditions {
+            unmodified_since_ms: date(&header::IF_UNMODIFIED_SINCE, &if_match),
+            modified_since_ms: date(&header::IF_MODIFIED_SINCE, &if_none_match),
+            if_match,
+            if_none_match,
+        })
+    }
+
+    pub(super) fn of_write(headers: &HeaderMap) -> Result<Preconditions, Problem> {
+        let mut conditions = Preconditions::of_read(headers)?;
+        conditions.modified_since_ms = None;
+        // The RFC ignores an invalid date, but that would make the write unconditional.
+        let is_ignored = conditions.unmodified_since_ms.is_none() && conditions.if_match.is_none();
+        if is_ignored && headers.contains_key(header::IF_UNMODIFIED_SINCE) {
+            return Err(Problem::invalid(
+                "if-unmodified-since must be one date, such as Fri, 17 May 2030 14:30:00 GMT",
+            ));
+        }
+        Ok(conditions)
+    }
+
+    pub(super) fn has_date(&self) -> bool {
+        self.unmodified_since_ms
+            .or(self.modified_since_ms)
+            .is_some()
+    }
+
+    /// Returns the equivalent condition, unless it takes a read of the current state.
+    pub(super) fn as_condition(&self) -> Option<Condition> {
+        let condition = match (&self.if_match, &self.if_none_match) {
+            (None, None) => Condition::Always,
+            (Some(Tags::Any), None) => Condition::Present,
+            (Some(Tags::Listed(revisions)), None) if revisions.len() == 1 => {
+                Condition::At(revisions[0])
+            }
+            (None, Some(Tags::Any)) => Condition::Absent,
+            _ => return None,
+        };
+        (!self.has_date()).then_some(condition)
+    }
+
+    /// Returns whether the client has the resource at `revision`, which is `None` if it is absent.
+    /// Fails with 412 if it has changed although it must not have.
+    pub(super) fn is_current(
+        &self,
+        revision: Option<i64>,
+        was_made_before: impl Fn(u64) -> bool,
+    ) -> Result<bool, Problem> {
+        if self
+            .if_match
+            .as_ref()
+            .is_some_and(|it| !it.matches(revision))
+        {
+            return Err(mismatch(revision));
+        }
+        if let Some(revision) = revision
+            && self
+                .unmodified_since_ms
+                .is_some_and(|it| !was_made_before(it))
+        {
+            return Err(precondition_failed(format!(
+                "the key may have changed since that date, and is at revision {revision}"
+            )));
+        }
+        let is_listed = self
+            .if_none_match
+            .as_ref()
+            .is_some_and(|it| it.matches(revision));
+        Ok(is_listed || self.modified_since_ms.is_some_and(was_made_before))
+    }
+
+    /// Like [`Preconditions::is_current`], for a resource without a date.
+    pub(super) fn is_current_version(&self, version: i64) -> Result<bool, Problem> {
+        let is_current = self.is_current(Some(version), |_date| true)?;
+        Ok(is_current && self.modified_since_ms.is_none())
+    }
+}
+
+/// Returns the error for a key that has another revision than required, or is absent.
+pub(super) fn mismatch(revision: Option<i64>) -> Problem {
+    precondition_failed(match revision {
+        Some(revision) => format!("the key is at revision {revision}"),
+        None => "the key does not exist".to_owned(),
+    })
+}
+
+fn precondition_failed(message: String) -> Problem {
+    Problem::new(ErrorCode::Conflict, message).status(StatusCode::PRECONDITION_FAILED)
+}
+
+fn parse_date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
+    let mut values = headers.get_all(name).iter();
+    let value = values.next().filter(|_| values.next().is_none())?;
+    let date = httpdate::parse_http_date(value.to_str().ok()?).ok()?;
+    Some(date.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+}
+
+/// Parses all lines of a header. A weak tag matches only in `If-None-Match`.
+fn parse_tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
+    let lines: Vec<_> = headers.get_all(name).iter().collect();
+    match lines[..] {
+        [] => return Ok(None),
+        [line] if line.as_bytes().trim_ascii() == b"*" => return Ok(Some(Tags::Any)),
+        _ => {}
+    }
+    let invalid = || Problem::invalid(format!("{name} must be * or quoted tags, such as \"7\""));
+    let (mut revisions, mut is_empty) = (Vec::new(), true);
+    for line in lines {
+        let line = String::from_utf8_lossy(line.as_bytes());
+        let mut rest = line.trim_start_matches(SEPARATORS);
+        while !rest.is_empty() {
+            let is_weak = rest.starts_with("W/\"");
+            let (tag, after) =
+                split_tag(&rest[if is_weak { 2 } else { 0 }..]).ok_or_else(invalid)?;
+            if !is_weak || name == header::IF_NONE_MATCH {
+                revisions.extend(parse_revision(tag));
+            }
+            (rest, is_empty) = (after.trim_start_matches(SEPARATORS), false);
         }
     }
+    if is_empty {
+        return Err(invalid());
+    }
+    Ok(Some(Tags::Listed(revisions)))
 }
 
-fn parse_tag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tag>, Problem> {
-    let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else {
-        return Ok(None);
-    };
-    let text = value.to_str().unwrap_or_default().trim();
-    if text == "*" && values.next().is_none() {
-        return Ok(Some(Tag::Any));
+const SEPARATORS: [char; 3] = [',', ' ', '\t'];
+
+/// Splits off a quoted tag, which may contain commas, or an unquoted revision.
+fn split_tag(text: &str) -> Option<(&str, &str)> {
+    if let Some(quoted) = text.strip_prefix('"') {
+        return quoted.split_once('"');
     }
-    let quoted = text
-        .strip_prefix('"')
-        .and_then(|text| text.strip_suffix('"'));
-    let digits = quoted.unwrap_or(text);
-    let is_numeric = digits.bytes().all(|byte| byte.is_ascii_digit());
-    let revision = digits.parse().ok().filter(|_| is_numeric);
-    match (revision, values.next()) {
-        (Some(revision), None) => Ok(Some(Tag::Revision(revision))),
-        _other => Err(Problem::invalid(format!(
-            "{name} must be * or one quoted revision, such as \"7\""
-        ))),
-    }
+    let (digits, rest) = text.split_once(SEPARATORS).unwrap_or((text, ""));
+    parse_revision(digits).map(|_| (digits, rest))
+}
+
+fn parse_revision(tag: &str) -> Option<i64> {
+    let is_canonical = |revision: &i64| *revision >= 0 && revision.to_string() == tag;
+    tag.parse().ok().filter(is_canonical)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn headers(pairs: &[(HeaderName, &str)]) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        for (name, value) in pairs {
-            headers.append(name, HeaderValue::from_str(value).unwrap());
-        }
-        headers
+    fn headers(lines: &str) -> HeaderMap {
+        let parse = |line: &str| {
+            let (name, value) = line.split_once(": ").unwrap();
+            (name.parse().unwrap(), value.parse().unwrap())
+        };
+        lines.split_terminator('|').map(parse).collect()
     }
 
-    const MATCH: HeaderName = header::IF_MATCH;
-    const NONE_MATCH: HeaderName = header::IF_NONE_MATCH;
-
     #[test]
-    fn write_accepts_at_most_one_condition() {
-        for (pairs, condition) in [
-            (vec![], Some(Condition::Always)),
-            (vec![(MATCH, "\"7\"")], Some(Condition::At(7))),
-            (vec![(MATCH, "7")], Some(Condition::At(7))),
-            (vec![(MATCH, "*")], Some(Condition::Present)),
-            (vec![(NONE_MATCH, "*")], Some(Condition::Absent)),
-            (vec![(NONE_MATCH, "\"7\"")], None),
-            (vec![(MATCH, "*"), (NONE_MATCH, "*")], None),
-            (vec![(MATCH, "\"7\""), (MATCH, "\"8\"")], None),
-            (vec![(MATCH, "\"7\", \"8\"")], None),
-            (vec![(MATCH, "W/\"7\"")], None),
-            (vec![(MATCH, "\"0\"")], None),
-            (vec![(MATCH, "+7")], None),
-            (vec![(MATCH, "-7")], None),
-            (vec![(MATCH, "")], None),
-            (vec![(MATCH, "\"")], None),
-            (vec![(MATCH, "99999999999999999999")], None),
-            (vec![(NONE_MATCH, "*"), (NONE_MATCH, "*")], None),
+    fn common_conditions_of_a_write_need_no_read() {
+        for (lines, condition) in [
+            ("", Some(Condition::Always)),
+            ("if-match: \"7\"", Some(Condition::At(7))),
+            ("if-match: 7", Some(Condition::At(7))),
+            ("if-match: *", Some(Condition::Present)),
+            ("if-none-match: *", Some(Condition::Absent)),
+            (
+                "if-match: 7|if-unmodified-since: never",
+                Some(Condition::At(7)),
+            ),
+            (
+                "if-modified-since: Thu, 01 Jan 1970 00:00:10 GMT",
+                Some(Condition::Always),
+            ),
+            ("if-unmodified-since: Thu, 01 Jan 1970 00:00:10 GMT", None),
+            ("if-none-match: \"7\"", None),
+            ("if-match: *|if-none-match: *", None),
+            ("if-match: \"7\"|if-match: \"8\"", None),
+            ("if-match: W/\"7\"", None),
         ] {
-            let result = key_condition(&headers(&pairs));
-            assert_eq!(result.ok(), condition, "{pairs:?}");
+            let conditions = Preconditions::of_write(&headers(lines)).unwrap();
+            assert_eq!(conditions.as_condition(), condition, "{lines}");
         }
-        let first = parse_condition(&headers(&[(MATCH, "\"0\"")]));
-        assert_eq!(first.ok(), Some(Condition::At(0)));
     }
 
     #[test]
-    fn conditional_read_compares_revisions() {
-        assert!(!is_not_modified(&headers(&[]), 7).unwrap());
-        assert!(is_not_modified(&headers(&[(NONE_MATCH, "\"7\"")]), 7).unwrap());
-        assert!(is_not_modified(&headers(&[(NONE_MATCH, "*")]), 7).unwrap());
-        assert!(!is_not_modified(&headers(&[(NONE_MATCH, "\"8\"")]), 7).unwrap());
-        assert!(!is_not_modified(&headers(&[(MATCH, "\"7\"")]), 7).unwrap());
-        let result = is_not_modified(&headers(&[(MATCH, "\"8\"")]), 7).unwrap_err();
-        assert_eq!(result.code, ErrorCode::Conflict);
-        assert_eq!(result.json()["status"], 412);
-        assert!(is_not_modified(&headers(&[(NONE_MATCH, "x")]), 7).is_err());
+    fn malformed_conditions_of_a_write_are_refused() {
+        for lines in [
+            "if-match: +7",
+            "if-match: -7",
+            "if-match: ",
+            "if-match: ,",
+            "if-match: \"",
+            "if-match: W/7",
+            "if-match: 99999999999999999999",
+            "if-none-match: *|if-none-match: *",
+            "if-unmodified-since: Fri, 17 May 2030 14:30:00 +0000",
+        ] {
+            assert!(Preconditions::of_write(&headers(lines)).is_err(), "{lines}");
+        }
+    }
+
+    #[test]
+    fn read_follows_the_order_and_the_comparisons_of_the_rfc() {
+        // The key has revision 7, which was made at 10.5 s.
+        for (lines, status) in [
+            ("", 200),
+            ("if-none-match: \"7\"", 304),
+            ("if-none-match: *", 304),
+            ("if-none-match: W/\"7\"", 304),
+            ("if-none-match: \"a,b\" , W/\"7\",", 304),
+            ("if-none-match: \"8\"|if-none-match: \"7\"", 304),
+            ("if-none-match: \"8\", \"7-gzip\", \"07\"", 200),
+            ("if-match: \"6\", \"7\"", 200),
+            ("if-match: W/\"7\"", 412),
+            ("if-match: \"8\"|if-none-match: \"7\"", 412),
+            ("if-modified-since: Thu, 01 Jan 1970 00:00:10 GMT", 200),
+            ("if-modified-since: Thu, 01 Jan 1970 00:00:11 GMT", 304),
+            ("if-modified-since: Thursday, 01-Jan-70 00:00:11 GMT", 304),
+            ("if-modified-since: Thu Jan  1 00:00:11 1970", 304),
+            ("if-modified-since: yesterday", 200),
+            (
+                "if-modified-since: Thu, 01 Jan 1970 00:00:11 GMT|if-none-match: \"8\"",
+                200,
+            ),
+            ("if-unmodified-since: Thu, 01 Jan 1970 00:00:10 GMT", 412),
+            ("if-unmodified-since: Thu, 01 Jan 1970 00:00:11 GMT", 200),
+            (
+                "if-unmodified-since: Thu, 01 Jan 1970 00:00:10 GMT|if-match: \"7\"",
+                200,
+            ),
+        ] {
+            let conditions = Preconditions::of_read(&headers(lines)).unwrap();
+            let found = match conditions.is_current(Some(7), |date_ms| 10_500 < date_ms) {
+                Ok(is_current) => serde_json::json!(if is_current { 304 } else { 200 }),
+                Err(problem) => problem.json()["status"].clone(),
+            };
+            assert_eq!(found, status, "{lines}");
+        }
     }
 }

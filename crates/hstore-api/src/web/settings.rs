@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tonic::body::Body;
 
-use super::etag::{self, Condition};
+use super::etag::{self, Condition, Preconditions};
 use super::params::{Kind, Param};
 use super::problem::{HttpResult, Problem};
 use super::request::RequestContext;
@@ -47,7 +47,7 @@ struct SettingsUpdate {
 
 async fn get(ctx: RequestContext) -> HttpResult {
     let settings = fetch(&ctx).await?;
-    if etag::is_not_modified(&ctx.headers, signed(settings.version))? {
+    if Preconditions::of_read(&ctx.headers)?.is_current_version(signed(settings.version))? {
         let mut response = ok_response(JSON, "");
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         return Ok(with_etag(response, settings.version));
@@ -108,11 +108,11 @@ async fn apply(
 
 /// Returns the version required by `If-Match`, if any.
 fn required_version(ctx: &RequestContext) -> Result<Option<u64>, Problem> {
-    match etag::parse_condition(&ctx.headers)? {
-        Condition::Always => Ok(None),
-        Condition::At(version) => Ok(Some(version.unsigned_abs())),
-        Condition::Present | Condition::Absent => Err(Problem::invalid(
-            "* is not supported for settings; specify a version or omit the header",
+    match Preconditions::of_write(&ctx.headers)?.as_condition() {
+        Some(Condition::Always) => Ok(None),
+        Some(Condition::At(version)) => Ok(Some(version.unsigned_abs())),
+        Some(Condition::Present | Condition::Absent) | None => Err(Problem::invalid(
+            "settings support only If-Match with one version; specify that or omit the header",
         )),
     }
 }

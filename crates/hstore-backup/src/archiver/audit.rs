@@ -7,10 +7,10 @@
 //!   snapshot. Of the objects that a new leader finds, this applies to the last segment and to
 //!   overlapping ones, or to all if the archive has seen a second history.
 
-use hstore_core::id::LogIndex;
+use hstore_core::id::{LeaseTime, LogIndex};
 use hstore_node::{CommittedEntry, Node, without_signing_keys};
 
-use super::clock::{EntryClock, EntryTime};
+use super::clock::EntryTime;
 use super::report::Report;
 use super::sink::{ArchiveError, Sink};
 use super::{applied_index, read_deadline};
@@ -35,10 +35,16 @@ pub(super) fn stamp(committed: &CommittedEntry) -> Stamp {
     stamp
 }
 
+/// Returns the lease time in a stamp, if it is that of a batch.
+pub(super) fn lease_time_of_stamp(stamp: &[u8]) -> Option<LeaseTime> {
+    let time = u64::from_le_bytes(*stamp.last_chunk()?);
+    (time > 0).then_some(LeaseTime(time))
+}
+
 /// The result of comparing a segment that does not contradict the log.
 pub(super) enum Comparison {
-    /// The segment matches as far as the log has its entries. The clock has observed their times.
-    Equal(EntryClock),
+    /// The segment matches as far as the log has its entries. This is the time of the last one.
+    Equal(EntryTime),
     /// The log has none of the entries.
     Unconfirmed,
     /// A restore could not use the segment.
@@ -152,7 +158,7 @@ impl Auditor<'_> {
         let Ok(archived) = format::decode_chained(&name, bytes) else {
             return Ok(Comparison::Damaged);
         };
-        let (mut local, mut clock) = (Vec::new().into_iter(), None::<EntryClock>);
+        let (mut local, mut last) = (Vec::new().into_iter(), None);
         for entry in &archived.entries {
             if local.len() == 0 {
                 let chunk = self.node.read_committed(entry.id.index).await?;
@@ -172,16 +178,15 @@ impl Auditor<'_> {
                 return Err(self.diverged().await);
             }
             let (us, is_exact) = (entry.time_us, entry.is_time_exact);
-            let time = EntryTime { us, is_exact };
-            clock.get_or_insert_default().observe(&own, time);
+            last = Some(EntryTime { us, is_exact });
         }
         // With equal entries, another hash means that the writer's state was damaged.
         let own_hash = self.node.state_hash_at(name.last.index);
         let hashes = own_hash.zip(archived.link(name.last.index).state_hash);
-        Ok(match clock {
+        Ok(match last {
             None => Comparison::Unconfirmed,
             Some(_) if hashes.is_some_and(|(own, other)| own != other) => Comparison::Damaged,
-            Some(clock) => Comparison::Equal(clock),
+            Some(last) => Comparison::Equal(last),
         })
     }
 

@@ -16,7 +16,7 @@ use hstore_node::Node;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::audit::{Auditor, Comparison, Stamp, stamp};
-use super::clock::{EntryClock, time_us};
+use super::clock::{EntryTime, entry_time, time_us};
 use super::report::Report;
 use super::sink::{ArchiveError, Sink};
 use super::{INTERVAL, applied_index, read_deadline, recipients};
@@ -48,7 +48,8 @@ struct Cursor {
     is_contiguous: bool,
     /// A lower bound of the revision before `next`.
     revision: Revision,
-    clock: EntryClock,
+    /// The time of the entry before `next`.
+    time: Option<EntryTime>,
 }
 
 impl Cursor {
@@ -57,7 +58,7 @@ impl Cursor {
             next,
             is_contiguous: false,
             revision: Revision(0),
-            clock: EntryClock::default(),
+            time: None,
         }
     }
 }
@@ -128,7 +129,7 @@ impl<'a> LogArchiver<'a> {
                 point: Point {
                     index,
                     revision,
-                    time_us: time_us(started_at),
+                    time_us: time_us(self.node, started_at),
                 },
             };
             self.sink.put(head.name(), head.encode()).await?;
@@ -229,7 +230,6 @@ impl<'a> LogArchiver<'a> {
         goal: LogIndex,
     ) -> Result<Option<(Segment, Vec<Stamp>)>, ArchiveError> {
         let (mut entries, mut stamps, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let node = self.node.header(cursor.revision).member;
         let link = |index: Option<u64>, is_verbatim| Link {
             state_hash: index.and_then(|index| self.node.state_hash_at(LogIndex(index))),
             is_verbatim,
@@ -243,7 +243,8 @@ impl<'a> LogArchiver<'a> {
                 break;
             }
             for committed in chunk.into_iter().filter(|it| it.entry.id.index <= goal) {
-                let time = cursor.clock.next(&committed, node);
+                let time = entry_time(self.node, &committed, cursor.time);
+                cursor.time = Some(time);
                 stamps.push(stamp(&committed));
                 let (id, payload) = (committed.entry.id, committed.entry.payload);
                 links.push(link(Some(id.index.0), !committed.is_redacted));
@@ -271,14 +272,14 @@ impl<'a> LogArchiver<'a> {
             let (name, comparison) = (segment.name, self.auditor().compare(segment).await?);
             let next = Cursor::restart(LogIndex(name.last.index.0 + 1));
             self.advance_to(name);
-            let Comparison::Equal(clock) = comparison else {
+            let Comparison::Equal(time) = comparison else {
                 self.report.require_snapshot(name.last.index);
                 return Ok(next);
             };
             return Ok(Cursor {
                 is_contiguous: true,
                 revision: name.last.revision,
-                clock,
+                time: Some(time),
                 ..next
             });
         }
@@ -312,7 +313,7 @@ impl<'a> LogArchiver<'a> {
         let Ok(head) = Head::decode(self.node.cluster_id(), found.clone()) else {
             return Ok(());
         };
-        let age_us = time_us(Instant::now()).saturating_sub(head.point.time_us);
+        let age_us = time_us(self.node, Instant::now()).saturating_sub(head.point.time_us);
         let remaining = HEAD_LIFETIME.saturating_sub(Duration::from_micros(age_us));
         for pause in [remaining, HEAD_LIFETIME] {
             sleep(pause).await;

@@ -10,7 +10,9 @@
 mod audit;
 mod clock;
 mod log;
+mod predecessors;
 mod report;
+mod retention;
 mod sink;
 mod snapshots;
 mod standby;
@@ -134,6 +136,7 @@ async fn run(node: Node, sink: &Sink, stop: &CancellationToken) {
             () = wait_for_leadership(&node, false) => {}
             () = log.run() => {}
             () = snapshots::maintain(&node, sink, &report) => {}
+            () = predecessors::monitor(&node, sink, &report) => {}
         }
         // There may be no next leader. If there is one, it skips or repeats these entries.
         if !matches!(timeout(FINISH_TIMEOUT, log.finish()).await, Ok(Ok(()))) {

@@ -4,7 +4,7 @@ use std::cell::{Ref, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hstore_core::id::LogIndex;
+use hstore_core::id::{ClusterId, LogIndex};
 use hstore_node::{ArchiveStatus, Node};
 use tokio::time::Instant;
 
@@ -40,6 +40,8 @@ pub(super) struct Progress {
     pub(super) is_restorable: bool,
     /// Every write that had been acknowledged by this instant is in the archived log.
     pub(super) complete_at: Option<Instant>,
+    /// The ancestors that have stopped, and still have a backup in the location.
+    pub(super) predecessors: Vec<ClusterId>,
     pub(super) gap: Option<String>,
     pub(super) log_error: Option<String>,
     pub(super) snapshot_error: Option<String>,
@@ -66,6 +68,7 @@ impl Report {
             archived: LogIndex(status.archived_index),
             last_object: ObjectName::parse(&status.last_object),
             is_restorable: status.is_restorable,
+            predecessors: status.predecessors.into_iter().map(ClusterId).collect(),
             gap: status.gap,
             log_error: status.error,
             ..Progress::default()
@@ -115,6 +118,7 @@ impl Report {
         status.archived_index = progress.archived.0;
         status.last_object = (progress.last_object.map(|it| it.to_string())).unwrap_or_default();
         (status.error, status.gap) = (error, progress.gap.clone());
+        status.predecessors = progress.predecessors.iter().map(|it| it.0).collect();
         status.warnings.clear();
         self.node.set_archive_status(Some(status));
     }

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -21,7 +21,8 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use tokio::time::timeout;
 
 use crate::catalog::Catalog;
-use crate::format::{ObjectName, divergence_marker};
+use crate::format::{ObjectName, divergence_marker, recipients_marker};
+use crate::lineage;
 use crate::target::{Target, TargetError, create_private};
 
 /// The time allowed for an operation, including its retries.
@@ -230,24 +231,31 @@ impl Sink {
 
     pub(super) async fn put_divergence_marker(&self) -> Result<(), ArchiveError> {
         if !self.has_divergence_marker().await? {
-            let (target, path) = (self.target().await?, self.divergence_marker());
-            let put = self.upload(&target, &path, Bytes::new());
-            self.limit("write to", None, 0, put).await?;
+            self.put_small(&self.divergence_marker(), Bytes::new())
+                .await?;
         }
         Ok(())
     }
 
-    /// Returns the path of an object with the recipients of the newest snapshot, if it has any.
-    fn recipients_marker(&self) -> ObjectPath {
-        format!("{}/recipients", self.cluster).into()
-    }
-
     pub(super) async fn get_recipients(&self) -> Result<Bytes, ArchiveError> {
-        self.get_small(self.recipients_marker()).await
+        self.get_small(recipients_marker(self.cluster).into()).await
     }
 
     pub(super) async fn get_head(&self) -> Result<Bytes, ArchiveError> {
-        self.get_small(path(ObjectName::Head(self.cluster))).await
+        self.get_head_of(self.cluster).await
+    }
+
+    pub(super) async fn get_head_of(&self, cluster: ClusterId) -> Result<Bytes, ArchiveError> {
+        self.get_small(path(ObjectName::Head(cluster))).await
+    }
+
+    pub(super) async fn get_ancestors(&self) -> Result<Bytes, ArchiveError> {
+        self.get_small(lineage::marker(self.cluster).into()).await
+    }
+
+    pub(super) async fn put_ancestors(&self, list: Bytes) -> Result<(), ArchiveError> {
+        let path = lineage::marker(self.cluster).into();
+        self.put_small(&path, list).await
     }
 
     /// Reads a small object. The result is empty if it is missing or too large.
@@ -264,8 +272,13 @@ impl Sink {
     }
 
     pub(super) async fn put_recipients(&self, recipients: Bytes) -> Result<(), ArchiveError> {
-        let (target, path) = (self.target().await?, self.recipients_marker());
-        let put = self.upload(&target, &path, recipients);
+        let path = recipients_marker(self.cluster).into();
+        self.put_small(&path, recipients).await
+    }
+
+    async fn put_small(&self, path: &ObjectPath, bytes: Bytes) -> Result<(), ArchiveError> {
+        let target = self.target().await?;
+        let put = self.upload(&target, path, bytes);
         self.limit("write to", None, 0, put).await
     }
 
@@ -369,7 +382,8 @@ fn prepare(directory: &Path, data: &Path, bytes: u64) -> std::io::Result<()> {
 /// Removes the temporary files of interrupted snapshot uploads, which listings do not show.
 fn remove_abandoned(directory: &Path) -> Option<()> {
     for file in std::fs::read_dir(directory).ok()?.flatten() {
-        let age = file.metadata().ok()?.modified().ok()?.elapsed();
+        let modified = file.metadata().ok()?.modified().ok()?;
+        let age = (UNIX_EPOCH + hstore_net::clock::host_time()).duration_since(modified);
         let is_temporary = file.file_name().to_string_lossy().contains(".snap#");
         if is_temporary && age.is_ok_and(|age| age > ABANDONED_AFTER) {
             std::fs::remove_file(file.path()).ok()?;

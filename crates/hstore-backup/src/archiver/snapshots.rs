@@ -10,19 +10,18 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use hstore_core::options::Options;
 use hstore_encryption::{Encryptor, Recipients};
 use hstore_node::{Backup, Node};
-use hstore_runtime::dynamic_settings::options::{BACKUP_RETENTION, backup_retention};
 use object_store::MultipartUpload;
 use tokio::time::{Instant, sleep};
 
 use super::audit::Auditor;
 use super::clock::time_us;
 use super::report::{Progress, Report};
+use super::retention::{self, Retention, ago_us, future_us};
 use super::sink::{ArchiveError, Sink};
 use super::{INTERVAL, read_deadline, recipients};
-use crate::catalog::{Catalog, Object, count_old};
+use crate::catalog::{Catalog, Object};
 use crate::format::{ObjectName, Point, SnapshotName};
 
 /// A snapshot is due when the log after the last one exceeds both this and that snapshot's size.
@@ -40,9 +39,6 @@ const READ_BACK_INTERVAL: Duration = Duration::from_mins(1);
 /// The archive is listed after `CHECK_INTERVAL` plus this time for each of its segments, which
 /// bounds the cost to one page of an S3 listing every two seconds.
 const LIST_INTERVAL_PER_SEGMENT: Duration = Duration::from_millis(2);
-
-/// An object that is dated further in the future shows that the clock was corrected.
-const CLOCK_OFFSET_US_MAX: u64 = 60_000_000;
 
 /// How often the conditions for a snapshot are evaluated.
 const POLL: Duration = Duration::from_millis(100);
@@ -68,8 +64,7 @@ struct Maintenance<'a> {
     snapshots: Vec<Object<SnapshotName>>,
     /// The recipients of the newest snapshot.
     recipients: Bytes,
-    /// The latest time of the newest snapshot and the segments after it.
-    latest_us: u64,
+    retention: Retention<'a>,
     /// When the newest snapshot must be confirmed to exist.
     check_at: Instant,
     /// When the archive must be listed.
@@ -112,7 +107,7 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
         report,
         snapshots: Vec::new(),
         recipients: Bytes::new(),
-        latest_us: 0,
+        retention: Retention::new(node, sink),
         check_at: Instant::now(),
         list_at: Instant::now(),
         uploads: Backoff::default(),
@@ -138,23 +133,6 @@ pub(super) async fn maintain(node: &Node, sink: &Sink, report: &Report) {
     }
 }
 
-/// Returns the retention period. A value that this release cannot parse keeps everything.
-fn retention(options: &Options) -> Duration {
-    let text = options.get(BACKUP_RETENTION.name);
-    backup_retention(text.unwrap_or(BACKUP_RETENTION.default)).unwrap_or(Duration::MAX)
-}
-
-/// Returns the time that was `age` ago, in microseconds since the Unix epoch.
-fn ago_us(age: Duration) -> u64 {
-    let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-    time_us(Instant::now()).saturating_sub(age_us)
-}
-
-/// Returns the time after which the date of an object must be wrong.
-fn future_us() -> u64 {
-    time_us(Instant::now()) + CLOCK_OFFSET_US_MAX
-}
-
 fn marker(recipients: Option<&Recipients>) -> Bytes {
     recipients
         .map(ToString::to_string)
@@ -164,8 +142,8 @@ fn marker(recipients: Option<&Recipients>) -> Bytes {
 
 impl Maintenance<'_> {
     async fn step(&mut self) -> Result<(), ArchiveError> {
-        let retention = retention(&self.node.options());
-        let is_superseded = count_old(&self.snapshots, ago_us(retention), future_us()) > 1;
+        let retention = retention::period(&self.node.options());
+        let is_superseded = self.retention.is_due(&self.snapshots, retention);
         let mut catalog = None;
         if is_superseded && self.may_delete() || !self.is_confirmed().await? {
             catalog = Some(self.refresh().await?);
@@ -229,10 +207,10 @@ impl Maintenance<'_> {
             return true;
         };
         let point = newest.name.point;
-        let is_old = point.time_us <= ago_us(SNAPSHOT_AGE_MAX.min(retention / 2));
+        let is_old = point.time_us <= ago_us(self.node, SNAPSHOT_AGE_MAX.min(retention / 2));
         let is_log_large = progress.log_bytes >= LOG_BYTES_MIN.max(newest.bytes);
-        // A restore to a time cannot pass an object that a wrong clock dated later.
-        let is_misdated = self.latest_us > future_us();
+        // A snapshot that a wrong clock dated later would never count as old.
+        let is_misdated = point.time_us > future_us(self.node);
         progress.archived > point.index && (is_old || is_log_large || is_misdated)
     }
 
@@ -260,34 +238,30 @@ impl Maintenance<'_> {
         });
         self.recipients = sink.get_recipients().await?;
         self.snapshots = catalog.snapshots().to_vec();
-        self.latest_us = self.snapshots.last().map_or(0, |newest| {
-            let point = newest.name.point;
-            let times = catalog
-                .segments_after(point.index)
-                .map(|it| it.name.last.time_us);
-            times.fold(point.time_us, u64::max)
-        });
         self.check_at = Instant::now() + CHECK_INTERVAL;
         self.list_at = self.check_at + LIST_INTERVAL_PER_SEGMENT * catalog.segments().len() as u32;
         Ok(catalog)
     }
 
     /// Returns the objects to delete. The last segment stays, for the next leader to compare.
-    async fn expired(&self, catalog: &Catalog) -> Result<Vec<ObjectName>, ArchiveError> {
+    async fn expired(&mut self, catalog: &Catalog) -> Result<Vec<ObjectName>, ArchiveError> {
         let last = catalog
             .last_segment()
             .map(|it| ObjectName::Segment(it.name));
         let kept = [last, self.report.get().last_object];
-        let expired = |options: &Options| {
-            let mut names = catalog.expired_ignoring(ago_us(retention(options)), future_us());
+        let mut expired = async |period| {
+            let mut names = self.retention.expired(catalog, period).await?;
             names.retain(|name| !kept.contains(&Some(*name)));
-            names
+            Ok::<_, ArchiveError>(names)
         };
-        if expired(&self.node.options()).is_empty() {
+        if expired(retention::period(&self.node.options()))
+            .await?
+            .is_empty()
+        {
             return Ok(Vec::new());
         }
         let settings = self.node.read_settings(read_deadline()).await?;
-        Ok(expired(settings.options()))
+        expired(retention::period(settings.options())).await
     }
 
     async fn delete(&mut self, mut expired: Vec<ObjectName>) -> Result<(), ArchiveError> {
@@ -307,7 +281,7 @@ impl Maintenance<'_> {
         let point = Point {
             index: backup.applied().index,
             revision: backup.header().revision,
-            time_us: time_us(Instant::now()),
+            time_us: time_us(self.node, Instant::now()),
         };
         let cluster = self.node.cluster_id();
         let name = ObjectName::Snapshot(SnapshotName { cluster, point });

@@ -15,8 +15,8 @@ mod tests;
 use bytes::{Buf, BufMut, Bytes};
 use hstore_core::id::{ClusterId, LogId, LogIndex, NodeId, Revision, Term};
 
-pub(crate) use self::name::divergence_marker;
 pub use self::name::{ObjectName, Point, SegmentName, SnapshotName};
+pub(crate) use self::name::{divergence_marker, recipients_marker};
 
 const SEGMENT_MAGIC: &[u8; 7] = b"hstrseg";
 const HEAD_MAGIC: &[u8; 7] = b"hstrhed";

@@ -92,6 +92,11 @@ pub(crate) fn divergence_marker(cluster: ClusterId) -> String {
     format!("{cluster}/diverged")
 }
 
+/// Returns the name of an object with the recipients of the newest snapshot, if it has any.
+pub(crate) fn recipients_marker(cluster: ClusterId) -> String {
+    format!("{cluster}/recipients")
+}
+
 /// Parses an index that is small enough for its successor to be computed.
 fn parse_index(text: &str) -> Option<LogIndex> {
     let index = text.parse().ok().filter(|index| *index < u64::MAX)?;

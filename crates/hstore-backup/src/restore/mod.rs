@@ -1,19 +1,21 @@
-//! Reads archives and snapshot files: lists, verifies and restores them.
+//! Reads archives and snapshot files: lists, verifies, restores and prunes them.
 //!
 //! The functions block between their awaits, so they must not run on a runtime's worker thread.
 //!
 //! Invariants:
-//! - The source is never modified.
+//! - Only `prune` modifies the source.
 //! - An error names the file or object that caused it.
 
 mod chain;
 mod conflict;
 mod plan;
+mod prune;
 mod reader;
 mod rehearsal;
 mod replay;
 #[cfg(test)]
 pub(crate) mod tests;
+mod time;
 pub mod timestamp;
 mod verify;
 

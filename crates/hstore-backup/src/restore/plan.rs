@@ -40,7 +40,18 @@ impl RestorePoint {
                 newest_gap.is_none_or(|gap| gap.last <= range.last.index)
             }
             RestorePoint::Revision(revision) => revision <= range.last.revision,
-            RestorePoint::Time(time_us) => time_us <= range.last.time_us,
+            RestorePoint::Time(time_us) => {
+                // After a wrong clock, the ends of the range need not have the extreme dates.
+                let times_us = || {
+                    let segments = catalog
+                        .segments_after(range.first.index)
+                        .map(|it| it.name.last);
+                    segments
+                        .chain([range.first, range.last])
+                        .map(|it| it.time_us)
+                };
+                return times_us().any(|us| us <= time_us) && times_us().any(|us| us >= time_us);
+            }
         };
         reaches && self.is_at_or_after(range.first)
     }
@@ -73,7 +84,14 @@ impl<'a> Plan<'a> {
         cluster: Option<ClusterId>,
         point: RestorePoint,
     ) -> Result<Plan<'a>, CommandError> {
-        let is_selected = |catalog: &&Catalog| cluster.is_none_or(|id| id == catalog.cluster());
+        // The latest state is that of the last successor.
+        let is_outdated = |catalog: &Catalog| {
+            point == RestorePoint::Latest && catalogs.iter().any(|it| it.has_replaced(catalog))
+        };
+        let is_selected = |catalog: &&Catalog| match cluster {
+            Some(id) => id == catalog.cluster(),
+            None => !is_outdated(catalog),
+        };
         let selected = || catalogs.iter().filter(is_selected);
         let plans: Vec<_> = selected()
             .filter_map(|it| Plan::within(it, point))
@@ -97,10 +115,7 @@ impl<'a> Plan<'a> {
                 command_error!(DataCorrupt, "{source} lacks objects that {point} needs"),
                 "put the objects back, or choose an earlier point with --to-revision or --to-time",
             ),
-            _ => (
-                command_error!(InvalidArgument, "{source} does not cover {point}"),
-                "choose a point in an available range, or omit it to restore the latest state",
-            ),
+            _ => return Err(not_covered(source, catalogs, point)),
         };
         Err(error.hint(remedy.to_owned() + &describe_ranges(catalogs)))
     }
@@ -108,9 +123,10 @@ impl<'a> Plan<'a> {
     fn within(catalog: &'a Catalog, point: RestorePoint) -> Option<Plan<'a>> {
         let mut ranges = catalog.ranges().into_iter();
         let range = ranges.rfind(|range| point.is_in(range, catalog))?;
+        // For a time, this is only a guess, because log order decides.
         let snapshot = *catalog.snapshots().iter().rfind(|snapshot| {
             let start = snapshot.name.point;
-            start.index <= range.last.index && point.is_at_or_after(start)
+            start == range.first || start.index <= range.last.index && point.is_at_or_after(start)
         })?;
         Some(Plan {
             point,
@@ -118,6 +134,16 @@ impl<'a> Plan<'a> {
             snapshot,
         })
     }
+}
+
+pub(super) fn not_covered(
+    source: &dyn fmt::Display,
+    catalogs: &[Catalog],
+    point: RestorePoint,
+) -> CommandError {
+    let remedy = "choose a point in an available range, or omit it to restore the latest state";
+    command_error!(InvalidArgument, "{source} does not cover {point}")
+        .hint(remedy.to_owned() + &describe_ranges(catalogs))
 }
 
 fn describe_ranges(catalogs: &[Catalog]) -> String {

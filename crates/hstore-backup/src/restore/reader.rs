@@ -27,16 +27,17 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Target;
 use crate::catalog::{Catalog, Object};
 use crate::format::{
-    EncryptedSegment, FormatError, Head, ObjectName, SEGMENT_BYTES_MAX, Segment, SegmentName,
-    SnapshotName, decode_chained, divergence_marker,
+    EncryptedSegment, FormatError, Head, ObjectName, Point, SEGMENT_BYTES_MAX, Segment,
+    SegmentName, SnapshotName, decode_chained, divergence_marker,
 };
+use crate::lineage;
 use crate::reason::printable;
 
 /// The number of concurrent reads, which hide the latency of an object store.
 const READS_MAX: usize = 8;
 /// A snapshot is downloaded in parts, so that each request ends within the target's timeout.
 const PART_BYTES: u64 = 8 << 20;
-/// Larger than a head of any version.
+/// Larger than a head of any version, and than a list of ancestors.
 const HEAD_BYTES_MAX: u64 = 4096;
 
 /// An archive, as it was when it was opened.
@@ -99,6 +100,14 @@ impl Archive {
         &self.catalogs
     }
 
+    /// Returns the cluster that has replaced that of `catalog`, if the archive has its backup.
+    #[doc(hidden)]
+    pub fn successor_of(&self, catalog: &Catalog) -> Option<ClusterId> {
+        let successors = self.catalogs.iter().filter(|it| it.has_replaced(catalog));
+        let nearest = successors.min_by_key(|it| it.ancestors.len());
+        nearest.map(Catalog::cluster)
+    }
+
     /// Returns an error for each head that was ignored. Without its head, the loss of a cluster's
     /// newest segments goes unnoticed.
     pub fn damaged_heads(&self) -> &[CommandError] {
@@ -150,6 +159,8 @@ impl Archive {
             if let Some(head) = head {
                 catalog.set_head(head.point);
             }
+            let list = self.read_small(lineage::marker(cluster)).await?;
+            catalog.ancestors = lineage::decode(&list.unwrap_or_default());
             self.catalogs.push(catalog);
         }
         Ok(())
@@ -157,18 +168,39 @@ impl Archive {
 
     async fn read_head(&mut self, cluster: ClusterId) -> Result<Option<Head>, CommandError> {
         let name = ObjectName::Head(cluster);
-        let decoded = match self.target.store().get(&object_path(name)).await {
-            Ok(object) if object.meta.size > HEAD_BYTES_MAX => Err(FormatError::Foreign),
-            Ok(object) => {
-                let bytes = object.bytes().await;
-                Head::decode(cluster, bytes.map_err(|it| self.read_error(name, &it))?)
-            }
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(self.read_error(name, &error)),
+        let Some(bytes) = self.read_small(name).await? else {
+            return Ok(None);
         };
+        let decoded = Head::decode(cluster, bytes);
         let errors = decoded.as_ref().err().map(|it| self.format_error(name, it));
         self.damaged_heads.extend(errors);
         Ok(decoded.ok())
+    }
+
+    /// Returns the position in the head as it is now.
+    pub(super) async fn current_head(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Option<Point>, CommandError> {
+        let bytes = self.read_small(ObjectName::Head(cluster)).await?;
+        Ok(bytes.and_then(|it| Some(Head::decode(cluster, it).ok()?.point)))
+    }
+
+    /// Reads an object if it exists, but no more of it than a valid one has.
+    async fn read_small(&self, name: impl fmt::Display) -> Result<Option<Bytes>, CommandError> {
+        let bytes = match self.target.store().get(&object_path(&name)).await {
+            Ok(object) if object.meta.size > HEAD_BYTES_MAX => {
+                return self.read(name, 0..HEAD_BYTES_MAX).await.map(Some);
+            }
+            Ok(object) => object.bytes().await,
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            Err(error) => Err(error),
+        };
+        bytes.map(Some).map_err(|it| self.read_error(name, &it))
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
     }
 
     pub(super) async fn list(

@@ -11,14 +11,18 @@ use futures::StreamExt as _;
 use hstore_core::auth::{Auth, ROOT_ROLE, TokenKey};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
-use hstore_node::{Replay, ReplayError};
+use hstore_core::options::RESTORED_FROM;
+use hstore_node::{Replay, ReplayError, encoded_proposals};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, command_error};
 
 use super::chain::{Chain, MOVE_HINT, two_histories_hint};
-use super::{Archive, Plan, RestorePoint, SnapshotFile, conflict};
+use super::plan::not_covered;
+use super::{Archive, Plan, RestorePoint, SnapshotFile, conflict, time};
+use crate::format::Entry;
+use crate::lineage::{self, Ancestor};
 
 /// Restores a state into an unfinished data directory.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +49,10 @@ pub struct Restored {
     /// Whether authentication is enabled, but no administrator has a password. The cluster can then
     /// be managed only with a certificate.
     pub needs_tls: bool,
+    /// When the last write was made, in microseconds since the Unix epoch, if that is known.
+    pub written_us: Option<u64>,
+    /// The number of users.
+    pub users: u64,
 }
 
 impl<'a> Restorer<'a> {
@@ -59,15 +67,24 @@ impl<'a> Restorer<'a> {
 
     /// Restores the state in a snapshot.
     pub fn restore_file(self, file: &SnapshotFile) -> Result<Restored, CommandError> {
-        self.finish(self.load(file)?, file.read()?.header().cluster_id)
+        self.finish(
+            self.load(file)?,
+            Ancestor::new(file.read()?.header().cluster_id, None),
+            &[],
+            None,
+        )
     }
 
     /// Restores a point in an archive.
     pub async fn restore_archive(
         self,
         archive: &Archive,
-        plan: Plan<'_>,
+        mut plan: Plan<'_>,
     ) -> Result<Restored, CommandError> {
+        let candidates = match plan.point {
+            RestorePoint::Time(time_us) => Some(start_before(archive, &mut plan, time_us).await?),
+            RestorePoint::Latest | RestorePoint::Revision(_) => None,
+        };
         let file = archive.open_snapshot(plan.snapshot, &self.builder.data);
         let loaded = file.await.and_then(|file| self.load(&file));
         let replay = loaded.map_err(|error| {
@@ -77,8 +94,9 @@ impl<'a> Restorer<'a> {
             )
         })?;
         let mut chain = Chain::new(archive, replay);
-        replay_log(&mut chain, archive, plan).await?;
-        self.finish(chain.replay, plan.catalog.cluster())
+        let written_us = replay_log(&mut chain, archive, plan, candidates).await?;
+        let former = Ancestor::new(plan.catalog.cluster(), plan.catalog.head());
+        self.finish(chain.replay, former, &plan.catalog.ancestors, written_us)
     }
 
     fn load(self, file: &SnapshotFile) -> Result<Replay, CommandError> {
@@ -86,9 +104,19 @@ impl<'a> Restorer<'a> {
         load(file, &self.builder.data, cluster)
     }
 
-    fn finish(self, replay: Replay, former_cluster: ClusterId) -> Result<Restored, CommandError> {
+    fn finish(
+        self,
+        replay: Replay,
+        former: Ancestor,
+        earlier: &[Ancestor],
+        written_us: Option<u64>,
+    ) -> Result<Restored, CommandError> {
         let (machine, stats) = (replay.store().machine(), replay.store().stats());
         let (from, bump) = (machine.revision(), self.bump_revision);
+        let stamp_ms = replay.store().time_of(from).ok().filter(|ms| *ms > 0);
+        let mut ancestors = lineage::ancestors(machine.options(), machine.topology());
+        lineage::add_heads(&mut ancestors, earlier);
+        ancestors.push(former);
         let Some(mut machine) = machine.into_new_cluster(bump, self.mark_compacted) else {
             return Err(command_error!(
                 InvalidArgument,
@@ -97,14 +125,17 @@ impl<'a> Restorer<'a> {
         };
         let former_backup = machine.options().get(BACKUP.name).filter(|it| *it != OFF);
         let restored = Restored {
-            former_cluster,
+            former_cluster: former.cluster,
             revision: machine.revision(),
             keys: stats.keys,
             leases: machine.lease_count(),
             former_backup: former_backup.map(str::to_owned),
             needs_tls: needs_tls(machine.auth()),
+            written_us: written_us.or(stamp_ms.map(|ms| ms.saturating_mul(1000))),
+            users: machine.auth().users().count() as u64,
         };
         machine.clear_option(BACKUP.name);
+        machine.set_initial_option(RESTORED_FROM, lineage::encode(&ancestors));
         machine.replace_token_key(TokenKey(rand::random()));
         let last = LogIndex(replay.next_index().0.saturating_sub(1).max(1));
         let initial = self.builder.initial_cluster(last);
@@ -142,51 +173,74 @@ fn needs_tls(auth: &Auth) -> bool {
     auth.is_enabled() && admins.all(|user| user.password().is_none())
 }
 
+/// Moves `plan` to the newest snapshot before a time. Returns the first and the last entry that may
+/// have been the newest then.
+async fn start_before(
+    archive: &Archive,
+    plan: &mut Plan<'_>,
+    time_us: u64,
+) -> Result<[LogIndex; 2], CommandError> {
+    let not_covered = || not_covered(archive, archive.catalogs(), plan.point);
+    let located = time::locate(archive, plan.catalog, time_us).await?;
+    let [first, last] = located.ok_or_else(not_covered)?;
+    let ranges = plan.catalog.ranges();
+    let range = ranges.iter().rfind(|it| it.first.index <= last);
+    let range = range
+        .filter(|it| first <= it.last.index)
+        .ok_or_else(not_covered)?;
+    if first < range.first.index || last > range.last.index {
+        return Err(ambiguous_time(*plan, range.first.revision, last));
+    }
+    let mut snapshots = plan.catalog.snapshots().iter();
+    let snapshot = snapshots.rfind(|it| it.name.point.index <= first);
+    plan.snapshot = *snapshot.expect("the range starts with such a snapshot");
+    Ok([first, last])
+}
+
+/// Returns the time of the last entry that made a revision, if there was one. With `candidates`,
+/// the replay ends at the first, and fails if the others would change the state.
 async fn replay_log(
     chain: &mut Chain<'_>,
     archive: &Archive,
     plan: Plan<'_>,
-) -> Result<(), CommandError> {
-    let (until, time_us) = match plan.point {
-        RestorePoint::Latest => (None, u64::MAX),
-        RestorePoint::Revision(revision) => (Some(revision), u64::MAX),
-        RestorePoint::Time(time_us) => (None, time_us),
+    candidates: Option<[LogIndex; 2]>,
+) -> Result<Option<u64>, CommandError> {
+    let until = match plan.point {
+        RestorePoint::Revision(revision) => Some(revision),
+        RestorePoint::Latest | RestorePoint::Time(_) => None,
     };
+    let [certain, possible] = candidates.unwrap_or([LogIndex(u64::MAX); 2]);
     let base = plan.snapshot.name.point.index;
     let mut conflict = conflict::find(archive, plan.catalog, base).await?;
     if let Some(conflict) = conflict.take_if(|it| it.index <= base) {
         return Err(conflict.error.hint(two_histories_hint(None)));
     }
-    let log = || plan.catalog.segments_after(base);
-    let needed = log().take_while(|segment| plan.point.is_at_or_after(segment.name.last));
+    let log = || {
+        let all = plan.catalog.segments_after(base);
+        all.take_while(move |segment| segment.name.first <= possible)
+    };
+    let needed = log().take_while(|it| until.is_none_or(|until| it.name.last.revision <= until));
     let bytes = log().take(needed.count() + 1).map(|it| it.bytes).sum();
-    let progress = Progress::new("replaying the log", bytes);
+    let (progress, mut written_us) = (Progress::new("replaying the log", bytes), None);
     let mut segments = std::pin::pin!(archive.read_segments(log().copied()));
     'log: while let Some((object, segment)) = segments.next().await {
         let segment = segment.map_err(|error| with_remedy(error, MOVE_HINT))?;
-        let mut entries = segment.entries.iter();
-        while let Some(entry) = entries.next() {
-            let replay = &chain.replay;
-            // Another leader may have recorded a different time for an entry that is repeated.
-            if entry.time_us > time_us && entry.id.index >= replay.next_index() {
-                let later = plan.catalog.segments_after(object.name.last.index);
-                let later = later.map(|segment| segment.name.last.time_us);
-                let mut times = entries.map(|entry| entry.time_us).chain(later);
-                if !entry.is_time_exact {
-                    return Err(ambiguous_time(replay, plan, "the times are not known"));
-                } else if times.any(|later_us| later_us <= time_us) {
-                    return Err(ambiguous_time(replay, plan, "the clock was set back"));
-                }
-                break 'log;
+        for entry in segment.entries.iter().filter(|it| it.id.index <= possible) {
+            let revision = chain.replay.store().revision();
+            if entry.id.index > certain && has_commands(entry) {
+                return Err(ambiguous_time(plan, revision, possible));
             }
             if let Some(conflict) = conflict.take_if(|it| it.index == entry.id.index) {
-                let revision = Some(replay.store().revision());
-                if until == revision {
+                if until == Some(revision) {
                     break 'log;
                 }
-                return Err(conflict.error.hint(two_histories_hint(revision)));
+                return Err(conflict.error.hint(two_histories_hint(Some(revision))));
             }
-            if chain.apply(object.name, &segment, entry, until)?.is_break() {
+            let flow = chain.apply(object.name, &segment, entry, until)?;
+            if chain.replay.store().revision() > revision {
+                written_us = Some(entry.time_us);
+            }
+            if flow.is_break() {
                 break 'log;
             }
         }
@@ -198,18 +252,28 @@ async fn replay_log(
             DataCorrupt,
             "the log in {archive} leads to revision {revision} instead of {until}"
         )),
-        _ => Ok(()),
+        _ => Ok(written_us),
     }
 }
 
-fn ambiguous_time(replay: &Replay, plan: Plan<'_>, reason: &str) -> CommandError {
-    let (point, revision) = (plan.point, replay.store().revision());
+fn has_commands(entry: &Entry) -> bool {
+    !encoded_proposals(&entry.payload).is_empty()
+}
+
+/// Returns the error for a time whose candidates span from revision `first` to the entry `last`.
+fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CommandError {
+    let ends = plan.catalog.segments().iter().map(|it| it.name.last);
+    let ends = ends.chain(plan.catalog.snapshots().iter().map(|it| it.name.point));
+    let end = ends.filter(|it| it.index >= last).min();
+    let (point, last) = (plan.point, end.map_or(first, |it| it.revision.max(first)));
     command_error!(
         InvalidArgument,
-        "cannot tell the state at {point}, because {reason} after revision {revision}"
+        "cannot tell the state at {point}, because the clocks have stepped or disagreed, or the \
+         times are not known; the candidates are revisions {first} to {last}"
     )
     .hint(format!(
-        "use --to-revision with {revision} or a later revision"
+        "use --to-revision {first} for the earliest one; to choose another, restore with \
+         --to-revision {last} into a scratch directory, and inspect it with hstore-cli history"
     ))
 }
 

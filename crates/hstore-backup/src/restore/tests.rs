@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hstore_core::auth::{AuthCommand, Principal, TokenKey};
 use hstore_core::codec::Batch;
 use hstore_core::command::Put;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
@@ -18,7 +19,7 @@ use hstore_term::CommandError;
 use tempfile::TempDir;
 
 use super::*;
-use crate::format::{Entry, Point, SnapshotName, encode_segment};
+use crate::format::{Entry, Head, Point, SnapshotName, encode_segment};
 
 const CLUSTER: ClusterId = ClusterId(7);
 /// Entries with this skew have only an upper bound for their time.
@@ -38,6 +39,10 @@ fn write(path: &Path, bytes: &[u8]) {
 
 /// Writes the snapshot of an empty store, and returns its name.
 fn write_snapshot(root: &Path, index: u64) -> String {
+    write_snapshot_at(root, index, index * 10)
+}
+
+fn write_snapshot_at(root: &Path, index: u64, time_us: u64) -> String {
     let cluster = NewCluster {
         cluster_id: CLUSTER,
         last: log_id(index),
@@ -52,7 +57,7 @@ fn write_snapshot(root: &Path, index: u64) -> String {
     let point = Point {
         index: LogIndex(index),
         revision: machine.revision(),
-        time_us: index * 10,
+        time_us,
     };
     let cluster = CLUSTER;
     let name = SnapshotName { cluster, point }.to_string();
@@ -63,36 +68,41 @@ fn write_snapshot(root: &Path, index: u64) -> String {
 /// Writes a segment, and returns its name. From index 2 on, each entry puts three new keys, and
 /// its time is ten times its index plus `skew_us`.
 fn write_segment(root: &Path, (first, last): (u64, u64), skew_us: u64, value: &str) -> String {
-    let entry = |index| {
-        let put = |n| {
-            Proposal::new(
-                Principal::Nobody,
-                Command::Put(Put {
-                    key: format!("{index}/{n}").into(),
-                    value: value.to_owned().into(),
-                    lease: 0,
-                    prev_kv: false,
-                    ignore_value: false,
-                    ignore_lease: false,
-                }),
-            )
-            .encode()
-        };
-        let batch = Batch {
-            time: LeaseTime(index),
-            proposals: (0..3).map(put).collect(),
-        };
-        Entry {
-            id: log_id(index),
-            time_us: index * 10 + skew_us,
-            is_time_exact: skew_us != UNKNOWN_SKEW_US,
-            // The version and the kind of a batch entry.
-            payload: Bytes::from([&[1, 1], &batch.encode()[..]].concat()),
-        }
+    let entry = |index| Entry {
+        time_us: index * 10 + skew_us,
+        is_time_exact: skew_us != UNKNOWN_SKEW_US,
+        ..entry(index, LeaseTime(index), value)
     };
-    let entries: Vec<Entry> = (first..=last).map(entry).collect();
+    write_entries(root, &(first..=last).map(entry).collect::<Vec<_>>())
+}
+
+fn entry(index: u64, time: LeaseTime, value: &str) -> Entry {
+    let put = |n| {
+        let put = Put {
+            key: format!("{index}/{n}").into(),
+            value: value.to_owned().into(),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        };
+        Proposal::new(Principal::Nobody, Command::Put(put)).encode()
+    };
+    let proposals = (0..3).map(put).collect();
+    let batch = Batch { time, proposals };
+    Entry {
+        id: log_id(index),
+        time_us: 0,
+        is_time_exact: true,
+        // The version and the kind of a batch entry.
+        payload: Bytes::from([&[1, 1], &batch.encode()[..]].concat()),
+    }
+}
+
+fn write_entries(root: &Path, entries: &[Entry]) -> String {
+    let last = entries.last().unwrap().id.index.0;
     let revision = Revision(1 + 3 * (last as i64 - 1));
-    let (name, bytes) = encode_segment(CLUSTER, revision, &entries).unwrap();
+    let (name, bytes) = encode_segment(CLUSTER, revision, entries).unwrap();
     write(&root.join(name.to_string()), &bytes);
     name.to_string()
 }
@@ -122,22 +132,87 @@ pub(crate) async fn restore_to(
 }
 
 #[tokio::test]
-async fn time_is_rejected_if_the_clock_was_set_back_or_times_are_unknown() {
+async fn time_is_rejected_if_the_times_are_unknown() {
     let root = TempDir::new().unwrap();
     write_snapshot(root.path(), 1);
-    write_segment(root.path(), (2, 2), 0, "v");
-    write_segment(root.path(), (3, 3), 500, "v");
-    write_segment(root.path(), (4, 4), 0, "v");
+    write_segment(root.path(), (2, 4), 0, "v");
     write_segment(root.path(), (5, 5), UNKNOWN_SKEW_US, "v");
     let archive = open(root.path()).await;
     let at = async |time_us| restore(&archive, RestorePoint::Time(time_us)).await;
-    assert_eq!(at(39).await.unwrap().revision, Revision(4));
-    for (time_us, reason) in [
-        (40, "the clock was set back after revision 4"),
-        (900, "the times are not known after revision 10"),
-    ] {
-        let error = at(time_us).await.unwrap_err();
-        assert!(error.message().ends_with(reason), "{error}");
+    assert_eq!(at(39).await.unwrap().revision, Revision(7));
+    assert_eq!(at(1050).await.unwrap().revision, Revision(13));
+    let error = at(900).await.unwrap_err();
+    assert!(error.message().ends_with("revisions 10 to 13"), "{error}");
+}
+
+/// Entries are 100 s apart, and each has a segment. A leader of an earlier release dated entries
+/// 20 and 21 by a wrong clock, and added a snapshot. With a small skew, the names still ascend.
+#[tokio::test]
+async fn log_order_decides_in_an_archive_with_a_wrong_leader() {
+    const SECOND_US: i64 = 1_000_000;
+    let time_us = |seconds: i64| ((1_700_000_000 + seconds) * SECOND_US).unsigned_abs();
+    for (skew_s, term_of_wrong) in [(-18_000, 2), (-60, 2), (-60, 1), (60, 2), (63_000_000, 1)] {
+        let root = TempDir::new().unwrap();
+        write_snapshot_at(root.path(), 1, time_us(100));
+        for index in 2..=40 {
+            let (term, skew_s) = match index {
+                ..20 => (1, 0),
+                20 | 21 => (term_of_wrong, skew_s),
+                _ => (2 * term_of_wrong - 1, 0),
+            };
+            let mut entry = entry(index, LeaseTime(index * 100_000), "v");
+            entry.id.term.0 = term;
+            entry.time_us = time_us(index.cast_signed() * 100 + skew_s);
+            write_entries(root.path(), &[entry]);
+        }
+        write_snapshot_at(root.path(), 21, time_us(2100 + skew_s));
+        let archive = open(root.path()).await;
+        let at = async |seconds| restore(&archive, RestorePoint::Time(time_us(seconds))).await;
+        for (seconds, index) in [(550, 5), (3050, 30), (2030, 20), (2070, 20), (1970, 19)] {
+            let is_near = (19..=21).contains(&index);
+            match at(seconds).await {
+                Ok(restored) => {
+                    assert_eq!(restored.revision.0, 3 * index - 2, "{skew_s} {seconds}");
+                }
+                Err(error) => assert!(
+                    is_near && error.message().contains("the candidates are"),
+                    "{skew_s} {seconds}: {error}"
+                ),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn latest_state_is_that_of_a_successor_unless_the_original_has_run_since() {
+    let several = Err(ErrorCode::SeveralClusters);
+    for (head, expected) in [("@900", Ok(ClusterId(8))), ("@800", several), ("", several)] {
+        // The dates of the two archives have no effect.
+        for begins_us in [5, 5000] {
+            let root = TempDir::new().unwrap();
+            write_snapshot(root.path(), 1);
+            let (cluster, index, revision) = (CLUSTER, LogIndex(1), Revision(1));
+            let point = Point {
+                index,
+                revision,
+                time_us: 900,
+            };
+            let original = Head { cluster, point };
+            write(
+                &root.path().join(original.name().to_string()),
+                &original.encode(),
+            );
+            let name = format!("{}/snapshots/{:020}-r9-t{begins_us}.snap", ClusterId(8), 4);
+            write(&root.path().join(name), b"unread");
+            let marker = root.path().join(crate::lineage::marker(ClusterId(8)));
+            write(&marker, format!("{CLUSTER}{head}").as_bytes());
+            let archive = open(root.path()).await;
+            let plan = Plan::new(&archive, archive.catalogs(), None, RestorePoint::Latest);
+            assert_eq!(
+                plan.map(|it| it.catalog.cluster()).map_err(|it| it.code),
+                expected
+            );
+        }
     }
 }
 

@@ -200,7 +200,8 @@ async fn start(
 
 /// Trusts the system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 fn tls_config() -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let provider = Arc::new(crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_details(provider, hstore_net::clock::time_provider());
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.expect("ring supports the default versions");
     let verifier = Arc::new(Verifier::system());

@@ -164,7 +164,7 @@ pub(crate) struct Cas {
     /// Key to set
     pub(crate) key: OsString,
     /// Require that the key was last modified at this revision; 0 means it must not exist
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    #[arg(long, value_name = "REVISION", value_parser = |text: &str| hstore_term::units::revision_arg(text, 0))]
     pub(crate) if_rev: Option<i64>,
     /// Require that the key has this value
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
@@ -202,6 +202,9 @@ pub(crate) struct History {
     /// Print only versions older than this revision or time
     #[arg(long, value_name = "REVISION|TIME")]
     pub(crate) before: Option<Past>,
+    /// Print only versions from this revision or time on
+    #[arg(long, value_name = "REVISION|TIME")]
+    pub(crate) since: Option<Past>,
 }
 
 /// Arguments for `diff`.

@@ -17,7 +17,7 @@ impl FromStr for Past {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Past, String> {
-        if let Ok(revision @ 1..) = text.parse() {
+        if let Ok(revision) = hstore_term::units::revision_arg(text, 1) {
             return Ok(Past::Revision(revision));
         }
         let now_us = timestamp::now();

@@ -1,7 +1,6 @@
 //! Renders the results of scrubs.
 
 use std::io::{self, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use hstore_client::v1::{ScrubDamage, ScrubStatus};
 use serde_json::{Value, json};
@@ -42,9 +41,7 @@ fn details(row: &ScrubRow) -> Vec<String> {
 }
 
 fn age(status: &ScrubStatus) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let age_s = now
-        .unwrap_or_default()
+    let age_s = hstore_term::clock::now()
         .as_secs()
         .saturating_sub(status.finished_ms / 1000);
     match status.finished_ms {

@@ -105,7 +105,10 @@ pub(super) async fn alarm(context: &Context, command: &Alarm) -> Result<Data, Fa
 }
 
 pub(super) async fn compact(context: &Context, args: &args::Compact) -> Result<Data, Failure> {
-    let target = revision_or_current(&context.client, args.revision).await?;
+    let target = match args.revision {
+        Some(revision) => super::past::to_compact(context, revision).await?,
+        None => current_revision(&context.client).await?,
+    };
     let compacted = if args.wait {
         context.client.compact_and_wait(target).await
     } else {
@@ -121,7 +124,10 @@ pub(super) async fn compact(context: &Context, args: &args::Compact) -> Result<D
 
 /// Fetches every member's hash at one revision, and fails if any differ or are missing.
 pub(super) async fn hash(context: &Context, args: &args::Hash) -> Result<Data, Failure> {
-    let target = revision_or_current(&context.client, args.rev).await?;
+    let target = match args.rev {
+        Some(revision) => super::past::revision(context, revision).await?,
+        None => current_revision(&context.client).await?,
+    };
     let members = context.client.started_members().await?;
     let rows = join_all(
         members
@@ -181,13 +187,7 @@ async fn fetch_hash(
     }
 }
 
-async fn revision_or_current(
-    client: &Client,
-    revision: Option<args::Past>,
-) -> Result<Revision, Failure> {
-    if let Some(revision) = revision {
-        return super::past::revision(client, revision).await;
-    }
+async fn current_revision(client: &Client) -> Result<Revision, Failure> {
     let any_key = KeyRange::One(vec![0].into());
     Ok(client.count(any_key, Read::default()).await?.revision)
 }

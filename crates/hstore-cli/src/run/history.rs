@@ -6,7 +6,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hstore_client::v1::KeyChange;
-use hstore_client::{Change, Error, KeyRange, Read, Revision};
+use hstore_client::{Change, Error, ErrorCode, KeyRange, Read, Revision};
 use hstore_core::stamp::Stamp;
 
 use super::kv::not_found;
@@ -29,7 +29,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
     );
     suggest_prefix(context, &keys);
     let to = match args.to {
-        Some(to) => past::revision(client, to).await?,
+        Some(to) => past::revision(context, to).await?,
         None => {
             client
                 .get(keys.start().clone(), Read::default())
@@ -37,7 +37,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
                 .revision
         }
     };
-    let revisions = [past::revision(client, args.from).await?, to];
+    let revisions = [past::revision(context, args.from).await?, to];
     let [old, new] = revisions.map(|revision| stored(client, &keys, revision));
     let mut differences = differences(old, new);
     let labels = revisions.map(|it| format!("rev {it}"));
@@ -50,9 +50,17 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
 }
 
 pub(super) async fn history(context: &Context, args: &History) -> Result<Data, Failure> {
-    let before = past::boundary(&context.client, args.before).await?;
+    let before = past::boundary(context, args.before).await?;
+    let since = match past::boundary(context, args.since).await {
+        // All that is left of the history is newer.
+        Err(failure) if failure.code() == ErrorCode::Compacted => {
+            render::note(context.view.format, "the history begins after that time");
+            Revision(0)
+        }
+        result => result?,
+    };
     if args.prefix {
-        return of_prefix(context, args, before).await;
+        return of_prefix(context, args, [since, before]).await;
     }
     let key = context.input.key(&args.key)?;
     let fetch = |limit, before| context.client.history(key.clone(), limit, before);
@@ -62,8 +70,13 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
         let Some(oldest) = history.records.last() else {
             return Err(not_found(context, &key));
         };
-        let remaining = args.limit.saturating_sub(history.records.len() as u64);
+        let (oldest, remaining) = (
+            oldest.mod_revision,
+            args.limit.saturating_sub(history.records.len() as u64),
+        );
+        history.more &= oldest > since;
         if !history.more || remaining == 0 {
+            history.records.retain(|it| it.mod_revision >= since);
             let stamps = stamps(
                 context,
                 history.records.iter().map(|it| (&key, it.mod_revision)),
@@ -71,7 +84,7 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
             .await?;
             return Ok(Data::History(history, stamps));
         }
-        let next = fetch(remaining, oldest.mod_revision).await?;
+        let next = fetch(remaining, oldest).await?;
         history.more = next.more && !next.records.is_empty();
         history.records.extend(next.records);
     }
@@ -88,10 +101,14 @@ async fn stamps(
     context.client.stamps(&changes.collect::<Vec<_>>()).await
 }
 
-async fn of_prefix(context: &Context, args: &History, before: Revision) -> Result<Data, Failure> {
+async fn of_prefix(
+    context: &Context,
+    args: &History,
+    [since, before]: [Revision; 2],
+) -> Result<Data, Failure> {
     let (client, keys) = (&context.client, context.input.range(&args.key, true)?);
     let bounds = client.history(keys.start().clone(), 1, Revision(0)).await?;
-    let oldest = bounds.compacted.0.max(1);
+    let oldest = bounds.compacted.0.max(since.0).max(1);
     let mut last = if before.0 > 0 {
         bounds.revision.0.min(before.0 - 1)
     } else {
@@ -129,7 +146,7 @@ async fn of_prefix(context: &Context, args: &History, before: Revision) -> Resul
         }
         (remaining, last) = (remaining - changes.len() as u64, first - 1);
     }
-    if oldest > 1 {
+    if oldest > since.0.max(1) {
         let note = format!("the history before rev {oldest} has been compacted");
         render::note(context.view.format, &note);
     }

@@ -24,10 +24,7 @@ pub(super) async fn get(
     let key = context.input.key(key)?;
     let response = context
         .client
-        .get(
-            key.clone(),
-            past::read_options(&context.client, mode).await?,
-        )
+        .get(key.clone(), past::read_options(context, mode).await?)
         .await?;
     let pair = response.value.ok_or_else(|| not_found(context, &key))?;
     note_escapes(context.view, || {
@@ -50,7 +47,7 @@ pub(super) async fn list(
     args: ListOptions,
     mut if_empty: Option<&str>,
 ) -> Result<Data, Failure> {
-    let mut options = past::read_options(&context.client, args.consistency).await?;
+    let mut options = past::read_options(context, args.consistency).await?;
     options.keys_only = args.keys_only;
     let mut pages = context.client.pages(keys, options, args.limit);
     let mut listing = render::Listing::new(context.view, args.keys_only);

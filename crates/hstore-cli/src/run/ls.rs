@@ -23,7 +23,7 @@ pub(super) async fn run(
     );
     let (keys, mut read) = (
         KeyRange::prefix(&prefix),
-        past::read_options(client, consistency).await?,
+        past::read_options(context, consistency).await?,
     );
     read.keys_only = true;
     let mut pages = client.pages(keys.clone(), read, None);

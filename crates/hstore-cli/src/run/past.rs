@@ -1,58 +1,81 @@
-//! Converts the times in arguments to revisions.
+//! Converts the times in arguments to revisions, and prints each choice.
 
 use hstore_client::v1::FindRevisionRequest;
-use hstore_client::{Client, ErrorCode, Read, Revision};
+use hstore_client::{ErrorCode, Read, Revision};
+use hstore_term::timestamp::format_millis;
 
+use super::Context;
 use crate::args::{Consistency, Past};
 use crate::failure::Failure;
+use crate::render;
 
 /// Returns the revision that was current at `past`.
-pub(super) async fn revision(client: &Client, past: Past) -> Result<Revision, Failure> {
-    find(client, past, false).await
+pub(super) async fn revision(context: &Context, past: Past) -> Result<Revision, Failure> {
+    find(context, past, FindRevisionRequest::default()).await
+}
+
+/// Like [`revision`], but the cluster's running time must confirm the age of the result.
+pub(super) async fn to_compact(context: &Context, past: Past) -> Result<Revision, Failure> {
+    let request = FindRevisionRequest {
+        for_compaction: true,
+        ..FindRevisionRequest::default()
+    };
+    find(context, past, request).await
 }
 
 /// Returns a revision as it is, the first one from a time on, or 0 for `None`.
-pub(super) async fn boundary(client: &Client, past: Option<Past>) -> Result<Revision, Failure> {
-    Ok(match past {
-        None => Revision(0),
-        Some(Past::Revision(revision)) => Revision(revision),
-        Some(Past::Time(time_ms)) => revision(client, Past::Time(time_ms.saturating_sub(1)))
-            .await?
-            .next(),
-        Some(time) => revision(client, time).await?.next(),
-    })
+pub(super) async fn boundary(context: &Context, past: Option<Past>) -> Result<Revision, Failure> {
+    let just_before = match past {
+        None => return Ok(Revision(0)),
+        Some(Past::Revision(revision)) => return Ok(Revision(revision)),
+        Some(Past::Time(time_ms)) => Past::Time(time_ms.saturating_sub(1)),
+        Some(age) => age,
+    };
+    Ok(revision(context, just_before).await?.next())
 }
 
 pub(super) async fn read_options(
-    client: &Client,
+    context: &Context,
     Consistency { rev, serializable }: Consistency,
 ) -> Result<Read, Failure> {
-    let revision = find(client, rev.unwrap_or(Past::Revision(0)), serializable).await?;
+    let request = FindRevisionRequest {
+        serializable,
+        ..FindRevisionRequest::default()
+    };
     Ok(Read {
-        revision,
+        revision: find(context, rev.unwrap_or(Past::Revision(0)), request).await?,
         serializable,
         keys_only: false,
     })
 }
 
-async fn find(client: &Client, past: Past, serializable: bool) -> Result<Revision, Failure> {
-    let (time_ms, is_age) = match past {
+async fn find(
+    context: &Context,
+    past: Past,
+    mut request: FindRevisionRequest,
+) -> Result<Revision, Failure> {
+    (request.time_ms, request.is_age) = match past {
         Past::Revision(revision) => return Ok(Revision(revision)),
         Past::Time(time_ms) => (time_ms, false),
         Past::Age(age_ms) => (age_ms, true),
     };
-    match client
-        .find_revision(FindRevisionRequest {
-            time_ms,
-            is_age,
-            serializable,
-        })
-        .await
-    {
-        Err(error) if error.code() == ErrorCode::Unsupported => Err(Failure::with_code(
-            error.code(),
-            "this cluster records no times; pass a revision, or upgrade every member",
-        )),
-        result => Ok(result?),
-    }
+    let found = match context.client.find_revision(request).await {
+        Err(error) if error.code() == ErrorCode::Unsupported => {
+            let message = "this cluster records no times; pass a revision, or upgrade every member";
+            return Err(Failure::with_code(error.code(), message));
+        }
+        result => result?,
+    };
+    let written = match found.time_ms {
+        0 => String::new(),
+        time_ms => format!(", written at {}", format_millis(time_ms)),
+    };
+    let selects = if request.for_compaction {
+        "that time and the cluster's running time select"
+    } else {
+        "that time selects"
+    };
+    let note = format!("{selects} rev {}{written}", found.revision);
+    render::note(context.view.format, &note);
+    Ok(Revision(found.revision))
 }

@@ -32,8 +32,8 @@ pub(super) async fn revert(context: &Context, args: &Revert) -> Result<Data, Fai
             "an empty prefix reverts every key; pass --yes to confirm",
         ));
     }
-    let to = past::revision(client, args.to).await?;
-    let until = OptionFuture::from(args.until.map(|it| past::revision(client, it)))
+    let to = past::revision(context, args.to).await?;
+    let until = OptionFuture::from(args.until.map(|it| past::revision(context, it)))
         .await
         .transpose()?;
     if until.is_some_and(|until| until < to) {

@@ -45,7 +45,7 @@ async fn stream_changes(
 ) -> Result<Data, Failure> {
     let keys = context.input.range(&args.key, args.prefix)?;
     let start = signals
-        .interrupt("", super::past::boundary(&context.client, args.rev))
+        .interrupt("", super::past::boundary(context, args.rev))
         .await?;
     let mut options = context.client.watch(keys).from(start);
     if args.prev {

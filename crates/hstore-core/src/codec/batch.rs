@@ -6,6 +6,7 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 use super::{DecodeError, fast_path, frame};
 use crate::id::LeaseTime;
 use crate::proposal::{Command, Proposal};
+use crate::stamp::{TimeStatus, WallTime};
 
 /// The format without a timestamp, written by releases that predate leases.
 const VERSION_WITHOUT_TIME: u8 = 1;
@@ -13,6 +14,8 @@ const VERSION_WITHOUT_TIME: u8 = 1;
 const VERSION: u8 = 2;
 /// The leader's wall-clock time follows the version byte.
 const VERSION_WITH_WALL_TIME: u8 = 3;
+/// The status of that time precedes it.
+const VERSION_WITH_TIME_STATUS: u8 = 4;
 
 /// Caps the capacity that is preallocated from an untrusted proposal count.
 const INITIAL_CAPACITY_MAX: usize = 1024;
@@ -51,12 +54,16 @@ impl<B: AsRef<[u8]>> Batch<B> {
         self.encode_at(None, buffer);
     }
 
-    /// Like [`Batch::encode_into`], with the leader's time in milliseconds since the Unix epoch.
+    /// Like [`Batch::encode_into`], with the time of day.
     #[doc(hidden)]
-    pub fn encode_at(&self, wall_time_ms: Option<u64>, buffer: &mut BytesMut) {
-        buffer.put_u8(wall_time_ms.map_or(VERSION, |_| VERSION_WITH_WALL_TIME));
-        if let Some(time_ms) = wall_time_ms {
-            encode_varint(time_ms, buffer);
+    pub fn encode_at(&self, wall_time: Option<WallTime>, buffer: &mut BytesMut) {
+        match wall_time.map(|it| it.status) {
+            None => buffer.put_u8(VERSION),
+            Some(None) => buffer.put_u8(VERSION_WITH_WALL_TIME),
+            Some(Some(status)) => buffer.put_slice(&[VERSION_WITH_TIME_STATUS, status as u8]),
+        }
+        if let Some(wall_time) = wall_time {
+            encode_varint(wall_time.ms, buffer);
         }
         encode_varint(self.time.0, buffer);
         encode_varint(self.proposals.len() as u64, buffer);
@@ -120,16 +127,36 @@ impl Batch {
         summary
     }
 
-    /// Returns the time that was passed to [`Batch::encode_at`].
+    /// Returns the time that was passed to [`Batch::encode_at`], and the batch's lease time.
     #[doc(hidden)]
-    pub fn wall_time_ms(encoded: &[u8]) -> Option<u64> {
-        prost::encoding::decode_varint(&mut encoded.strip_prefix(&[VERSION_WITH_WALL_TIME])?).ok()
+    pub fn times(mut encoded: &[u8]) -> Option<(WallTime, LeaseTime)> {
+        let version = *encoded.split_off_first()?;
+        let mut next = || prost::encoding::decode_varint(&mut encoded).ok();
+        let status = match version {
+            VERSION_WITH_WALL_TIME => None,
+            VERSION_WITH_TIME_STATUS => Some(match next()? {
+                0 => TimeStatus::Agreed,
+                1 => TimeStatus::Stepped,
+                _ => TimeStatus::Uncertain,
+            }),
+            _ => return None,
+        };
+        Some((
+            WallTime {
+                ms: next()?,
+                status,
+            },
+            LeaseTime(next()?),
+        ))
     }
 
     /// Decodes a batch; the proposals are slices of `bytes`.
     pub fn decode(mut bytes: Bytes) -> Result<Batch, DecodeError> {
-        let version = frame::read_version(&mut bytes, VERSION_WITH_WALL_TIME)?;
-        if version == VERSION_WITH_WALL_TIME {
+        let version = frame::read_version(&mut bytes, VERSION_WITH_TIME_STATUS)?;
+        if version >= VERSION_WITH_TIME_STATUS {
+            frame::read_varint(&mut bytes)?;
+        }
+        if version >= VERSION_WITH_WALL_TIME {
             frame::read_varint(&mut bytes)?;
         }
         let time = match version {

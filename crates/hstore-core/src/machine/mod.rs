@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use crate::alarm::Alarm;
 use crate::auth::Auth;
+use crate::clock_history::{ClockHistory, LogEnd};
 use crate::codec::DecodeError;
 use crate::functions::Functions;
 use crate::id::{LeaseTime, LogIndex, NodeId, Revision};
@@ -28,7 +29,7 @@ use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::settings::Settings;
-use crate::stamp::StampClock;
+use crate::stamp::{StampClock, WallTime};
 use crate::topology::Topology;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
@@ -99,6 +100,7 @@ pub struct Machine {
     compacted: Revision,
     timeline: Timeline,
     stamp_clock: Option<StampClock>,
+    clock_history: ClockHistory,
     alarms: Alarms,
     auth: Arc<Auth>,
     hash: StateHash,
@@ -138,6 +140,7 @@ impl Default for Machine {
             compacted: Revision(0),
             timeline: Timeline::default(),
             stamp_clock: None,
+            clock_history: ClockHistory::default(),
             alarms: Alarms::default(),
             auth: Arc::default(),
             hash: StateHash::default(),
@@ -324,12 +327,26 @@ impl Machine {
         }
     }
 
-    /// Applies the leader's time of an entry, and returns the time of that entry's revisions.
+    /// Applies the times of an entry, and returns the time of that entry's revisions.
     #[doc(hidden)]
-    pub fn advance_stamp_clock(&mut self, time_ms: u64) -> u64 {
+    pub fn advance_stamp_clock(&mut self, (time, lease): (WallTime, LeaseTime)) -> u64 {
         let clock = self.stamp_clock.get_or_insert_default();
-        clock.advance(time_ms, self.revision);
+        let end = LogEnd {
+            position: self.revision.0,
+            compacted: self.compacted.0,
+            time_ms: clock.now_ms,
+        };
+        // Without a status, the time is applied as the releases without a history do.
+        let restarts = time.status.is_some()
+            && (self.clock_history.record(time, lease, end) || self.clock_history.is_uncertain());
+        clock.advance(time.ms, restarts, self.revision);
         clock.now_ms
+    }
+
+    /// Returns the steps of the cluster's time.
+    #[doc(hidden)]
+    pub fn clock_history(&self) -> &ClockHistory {
+        &self.clock_history
     }
 
     /// Returns `None` until an entry has had the leader's time.

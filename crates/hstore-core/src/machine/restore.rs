@@ -16,9 +16,12 @@ use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, MEMORY_BYTES_PER_LEASE};
 use super::lease_table::Lease;
 use super::node_ids::NodeIds;
 use crate::auth::{AuthCommand, AuthRefusal, TokenKey};
+use crate::clock_history::ClockHistory;
 use crate::id::{AuthRevision, LeaseTime, NodeId, Revision};
+use crate::options::SetOption;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
+use crate::stamp::StampClock;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
 
@@ -35,9 +38,8 @@ impl Machine {
         if compacted {
             self.compacted = self.revision;
             self.timeline.compact(self.revision);
-            if let Some(clock) = &mut self.stamp_clock {
-                clock.since_ms = 0;
-            }
+            self.stamp_clock = self.stamp_clock.map(|_| StampClock::default());
+            self.clock_history = ClockHistory::default();
         }
         self.nodes = NodeIds {
             last: self.nodes.last.max(NodeId(1)),
@@ -108,6 +110,13 @@ impl Machine {
     /// Removes a named option from the initial state of a new cluster.
     pub fn clear_option(&mut self, name: &str) {
         Arc::make_mut(&mut self.settings).clear_option(name);
+    }
+
+    /// Adds a named option to the initial state of a new cluster whose source had settings.
+    #[doc(hidden)]
+    pub fn set_initial_option(&mut self, name: &str, value: String) {
+        let (name, value) = (name.to_owned(), Some(value));
+        Arc::make_mut(&mut self.settings).set_initial_option(SetOption { name, value });
     }
 
     /// Creates the state for imported records. History starts at `revision` and the lease clock at

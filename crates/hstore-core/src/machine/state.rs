@@ -152,6 +152,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
             chunks: Vec::new(),
             least_memory: machine.leases.least_memory,
             stamp_clock: machine.stamp_clock,
+            clock_history: Some(machine.clock_history.clone()).filter(|it| !it.is_empty()),
             topology: Some(Topology::clone(&machine.topology))
                 .filter(|it| *it != Topology::default()),
         },
@@ -252,6 +253,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         }),
         timeline: timeline_from_wire(state.samples)?,
         stamp_clock: state.stamp_clock,
+        clock_history: state.clock_history.unwrap_or_default(),
         alarms: alarms_from_wire(state.alarms)?,
         leases,
         nodes: with_reservations(nodes, state.reserved, state.learners)?,

@@ -170,6 +170,13 @@ impl Settings {
         Arc::make_mut(&mut self.options).values.remove(name);
     }
 
+    /// Adds an option without changing the version, unless there is no room or no version yet.
+    pub(crate) fn set_initial_option(&mut self, option: SetOption) {
+        if self.version > SettingsVersion(0) {
+            let _no_room = Arc::make_mut(&mut self.options).set(option, self.version);
+        }
+    }
+
     /// Restores persisted settings. Rejects a state that `apply` could not have produced.
     pub(crate) fn restore(
         version: SettingsVersion,

@@ -14,6 +14,7 @@ use hstore_core::membership::{Member, Membership};
 use hstore_core::outcome::{LeaseReply, Reply};
 use hstore_core::range::{Filter, Range, RangeResult, Sort, SortTarget};
 use hstore_core::record::{Meta, Record};
+use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_core::version::ClusterVersion;
 use proptest::prelude::*;
 
@@ -231,17 +232,23 @@ fn batch_encoding_is_stable() {
         proposals: vec![bytes("first"), bytes("second")],
     };
     assert_eq!(batch.encode().len(), batch.encoded_len());
-    let mut timed = bytes::BytesMut::new();
-    batch.encode_at(Some(1000), &mut timed);
-    assert_eq!(timed, [b"\x03\xe8\x07", &batch.encode()[1..]].concat());
-    assert_eq!(
-        [&timed[..], &batch.encode()].map(Batch::wall_time_ms),
-        [Some(1000), None]
-    );
-    let timed = timed.freeze();
-    golden::assert_rejects_bad_frames(&timed, Batch::decode);
-    for encoded in [timed, batch.encode()] {
-        assert_eq!(Batch::decode(encoded).as_ref(), Ok(&batch));
+    assert_eq!(Batch::times(&batch.encode()), None);
+    assert_eq!(Batch::decode(batch.encode()).as_ref(), Ok(&batch));
+    for (status, start) in [
+        (None, &b"\x03"[..]),
+        (Some(TimeStatus::Agreed), b"\x04\x00"),
+        (Some(TimeStatus::Stepped), b"\x04\x01"),
+        (Some(TimeStatus::Uncertain), b"\x04\x02"),
+    ] {
+        let (mut timed, time) = (bytes::BytesMut::new(), WallTime { ms: 1000, status });
+        batch.encode_at(Some(time), &mut timed);
+        assert_eq!(timed, [start, b"\xe8\x07", &batch.encode()[1..]].concat());
+        assert_eq!(Batch::times(&timed), Some((time, batch.time)));
+        let timed = timed.freeze();
+        if status.is_some() {
+            golden::assert_rejects_bad_frames(&timed, Batch::decode);
+        }
+        assert_eq!(Batch::decode(timed).as_ref(), Ok(&batch));
     }
     let line = |label, batch: Batch| golden::line(label, &batch.encode());
     let lines = [line("two", batch), line("none", Batch::default())];
@@ -258,7 +265,8 @@ fn state_with_a_stamp_clock_has_its_own_version_and_the_same_hash() {
     let mut machine = machine();
     machine.raise_cluster_version(ClusterVersion(5));
     let hash = machine.state_hash();
-    assert_eq!([9, 7].map(|it| machine.advance_stamp_clock(it)), [9, 9]);
+    let times = [9, 7].map(|ms| (WallTime { ms, status: None }, LeaseTime(0)));
+    assert_eq!(times.map(|it| machine.advance_stamp_clock(it)), [9, 9]);
     let encoded = machine.encode_state();
     golden::check("stamped_state.txt", [golden::line("state", &encoded)]);
     assert_eq!(encoded[0], 0x85);
@@ -267,6 +275,25 @@ fn state_with_a_stamp_clock_has_its_own_version_and_the_same_hash() {
         (decoded.stamp_clock(), decoded.state_hash()),
         (machine.stamp_clock(), hash)
     );
+}
+
+#[test]
+fn clock_history_lets_stamps_decrease_and_is_encoded_with_the_state() {
+    let mut machine = machine();
+    machine.raise_cluster_version(ClusterVersion::CLUSTER_TIME);
+    let stamps = [
+        (90_000, None),
+        (5000, Some(TimeStatus::Agreed)),
+        (4900, Some(TimeStatus::Agreed)),
+        (70_000, Some(TimeStatus::Uncertain)),
+        (2000, Some(TimeStatus::Stepped)),
+    ]
+    .map(|(ms, status)| machine.advance_stamp_clock((WallTime { ms, status }, LeaseTime(7))));
+    assert_eq!(stamps, [90_000, 5000, 5000, 70_000, 2000]);
+    let encoded = machine.encode_state();
+    golden::check("clock_history_state.txt", [golden::line("state", &encoded)]);
+    let decoded = Machine::decode_state(encoded).unwrap();
+    assert_eq!(decoded.clock_history(), machine.clock_history());
 }
 
 #[test]

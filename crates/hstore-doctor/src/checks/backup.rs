@@ -28,6 +28,18 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let help = "run `hstore-server backup list` to see what can be restored";
         findings.push(Note.finding(Code::BackupGap, &[], message, help));
     }
+    for cluster in &backup.predecessors {
+        let message = format!(
+            "{target} still holds the backup of cluster {cluster:016x}, from which this one was \
+             recovered or restored; backup-retention does not apply to it"
+        );
+        let help = format!(
+            "if that cluster is gone for good, and its backup is no longer needed, run \
+             `hstore-server backup prune --source-cluster {cluster:016x}{}`",
+            facts.cluster_flag()
+        );
+        findings.push(Note.finding(Code::BackupPredecessor, &[], message, help));
+    }
     for warning in &backup.warnings {
         let (name, reason) = warning.split_once(": ").unwrap_or(("a follower", warning));
         let message = format!("{name} could not continue the backup as leader: {reason}");

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod backup;
+pub mod clocks;
 mod disk_health;
 mod limits;
 mod priority;
@@ -20,15 +21,12 @@ use hstore_client::health::{ClusterHealth, MemberHealth};
 
 use crate::nodes::{self, Health};
 use crate::text;
-use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity, median};
+use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity};
 
 use Severity::{Note, Outage, Problem};
 pub use limits::problem as limit_problem;
 pub use security::expiry;
 pub(super) use security::validity_problem;
-
-/// Clock offsets from the median above this are reported.
-const CLOCK_OFFSET_US: i64 = 500_000;
 
 /// Round-trip times above this are reported.
 const ROUND_TRIP_US: u64 = 100_000;
@@ -46,7 +44,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
         check_rtt(facts, node, &mut findings);
     }
     check_partitions(facts, &mut findings);
-    check_clocks(facts, &mut findings);
+    clocks::check(facts, &mut findings);
     check_versions(facts, &mut findings);
     progress::check(facts, &mut findings);
     check_lag(facts, &mut findings);
@@ -307,32 +305,6 @@ fn check_rtt(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
     let leader = format!("the leader {}", node.name);
     for peer in node.stats().iter().flat_map(|stats| &stats.peers) {
         check(&facts.name_of(peer.node_id), peer.mean_us, &leader);
-    }
-}
-
-/// Reports clocks that deviate from the median of all clocks, including the local one.
-fn check_clocks(facts: &Facts, findings: &mut Vec<Finding>) {
-    let offsets = facts.nodes.iter().filter_map(|node| node.clock);
-    let mut all: Vec<_> = offsets.map(|clock| clock.ahead_us).chain([0]).collect();
-    // Of two clocks, the median could be the node's own.
-    all.extend((all.len() == 2).then_some(0));
-    let Some(baseline) = median(all.into_iter()) else {
-        return;
-    };
-    for node in &facts.nodes {
-        let Some(clock) = node.clock else { continue };
-        let ahead = clock.ahead_us - baseline;
-        if ahead.abs() <= CLOCK_OFFSET_US + clock.error_us {
-            continue;
-        }
-        let (name, direction) = (&node.name, if ahead > 0 { "ahead of" } else { "behind" });
-        let offset = text::duration(ahead.unsigned_abs() / 1000);
-        let message = format!(
-            "the clock of {name} is {offset} {direction} the others; this affects logs and \
-             certificates, but not the store"
-        );
-        let help = "run `timedatectl set-ntp true` on its host";
-        findings.push(Problem.finding(Code::ClockOffset, &[name], message, help));
     }
 }
 

@@ -257,13 +257,29 @@ fn quota_applies_to_data_rather_than_file_size() {
 }
 
 #[test]
+fn reports_of_clocks_become_findings() {
+    use super::clocks::{DISAGREEMENT, doubt_problem, offset_problem};
+    for (problem, expected) in [
+        (offset_problem(400_000), ""),
+        (offset_problem(-600_000), "problem clock_offset n2"),
+        (Some(DISAGREEMENT.to_owned()), "problem clock_disagreement"),
+        (Some(doubt_problem(&(3..=9), None)), "note doubtful_times"),
+    ] {
+        check(expected, |facts| {
+            let status = facts.nodes[1].status.as_mut().unwrap();
+            status.problems.extend(problem.clone());
+        });
+    }
+}
+
+#[test]
 fn clock_offset_is_relative_to_median() {
     for (offsets, expected) in [
         ([20, 20, 3_600_000_000], "problem clock_offset n3"),
         ([20, 20, -2_000_000], "problem clock_offset n3"),
         ([20, 20, 400_000], ""),
         // The local clock is the outlier.
-        ([9_000_000; 3], ""),
+        ([9_000_000; 3], "note clock_offset"),
     ] {
         check(expected, |facts| {
             for (node, ahead_us) in facts.nodes.iter_mut().zip(offsets) {

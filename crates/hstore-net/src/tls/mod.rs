@@ -192,7 +192,8 @@ fn client_config(
     roots: Arc<Verifier>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    let provider = Arc::new(crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_details(provider, crate::clock::time_provider())
         .with_safe_default_protocol_versions()
         .expect("the ring provider supports the default versions")
         .dangerous()

@@ -23,4 +23,5 @@ pub(crate) mod slow_links;
 mod small_voter;
 pub(crate) mod stall;
 pub(crate) mod storage;
+pub(crate) mod time_steps;
 pub(crate) mod topology;

@@ -35,13 +35,14 @@ impl Probes {
             let now = Instant::now();
             if now >= due {
                 due = now + self.consensus.timing().probe_interval;
-                let targets = targets(self.consensus.node(), &self.consensus.leader_state());
+                let state = self.consensus.leader_state();
+                self.consensus.cluster_clock().set_voters(&state.membership);
+                let targets = targets(self.consensus.node(), &state);
                 self.monitor.track(&targets);
                 update_fitness(&self.consensus, &self.monitor);
                 unreachable.retain(|peer| targets.contains(peer));
                 for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
-                    let prober = &self.prober;
-                    probes.push(async move { (peer, now, prober.probe(peer).await) });
+                    probes.push(self.probe(peer, now));
                 }
             }
             tokio::select! {
@@ -56,6 +57,22 @@ impl Probes {
                 () = sleep_until(due) => {}
             }
         }
+    }
+
+    async fn probe(
+        &self,
+        peer: NodeId,
+        sent: Instant,
+    ) -> (NodeId, Instant, Result<Report, CallError>) {
+        let clock = self.consensus.cluster_clock();
+        let sent_us = clock.steady_us();
+        let result = self.prober.probe(peer).await;
+        match result.as_ref().map(|it| it.clock) {
+            Ok(Some(reading)) => clock.record(peer, sent_us, reading),
+            Ok(None) => self.prober.read_clock_from_status(peer).await,
+            Err(_) => {}
+        }
+        (peer, sent, result)
     }
 
     async fn record(

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - The interfaces are only accessed through [`Env`].
-//! - Time is measured with tokio's pausable clock. No decision of the node depends on [`WallClock`].
+//! - Time is measured with tokio's pausable clock. Neither consensus nor leases depend on
+//!   [`WallClock`].
 //! - All randomness derives from [`Env::seed`].
 
 mod executor;
@@ -26,10 +27,16 @@ pub use transport::{
     Transport, TransportError,
 };
 
-/// The time of day, for display and for user functions. No decision of the node may depend on it.
+/// The time of day on this host. It is one vote on the cluster's time.
 pub trait WallClock: Send + Sync {
     /// Returns the time since the Unix epoch.
     fn since_epoch(&self) -> Duration;
+
+    /// Reads a clock that never steps, and that keeps running while the host is suspended. Without
+    /// one, a suspension counts as a step of the wall clock.
+    fn since_boot(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// The external dependencies of a node.

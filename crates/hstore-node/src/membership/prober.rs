@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::Member;
@@ -10,8 +11,10 @@ use hstore_core::peer_url::host_port;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
+use crate::cluster_time::ClockReading;
 use crate::error::{Halt, NodeError};
 use crate::local_member::LocalMember;
+use crate::peer::wire::decode_report;
 use crate::peer::{CallError, Monitor, Report, RpcClient, decode, encode, kind};
 use crate::raft::Consensus;
 use crate::runtime::Shutdown;
@@ -42,6 +45,17 @@ impl Prober {
                 })
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Measures the clock of a peer whose release does not report it in its response to a probe.
+    pub(crate) async fn read_clock_from_status(&self, peer: NodeId) {
+        let (clock, timing) = (self.consensus.cluster_clock(), self.consensus.timing());
+        let (sent_us, deadline) = (clock.steady_us(), Instant::now() + timing.probe_interval);
+        let response = self.rpc.call(peer, kind::STATUS, Bytes::new(), deadline);
+        let report = response.await.ok().as_ref().and_then(decode_report);
+        if let Some(reading) = report.and_then(|it| ClockReading::from_note(&it.note, it.uptime)) {
+            clock.record(peer, sent_us, reading);
         }
     }
 

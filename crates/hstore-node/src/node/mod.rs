@@ -28,6 +28,7 @@ mod start;
 mod status;
 mod stop;
 mod tasks;
+mod time;
 mod trust;
 mod upgrade;
 mod usage;

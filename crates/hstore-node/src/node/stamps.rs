@@ -5,7 +5,7 @@ use hstore_core::auth::Principal;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::stamp::Stamp;
-use hstore_storage::store::{Store, TimeRefusal};
+use hstore_storage::store::Store;
 use tokio::time::Instant;
 
 use super::Node;
@@ -37,22 +37,6 @@ impl Node {
         if is_single {
             return self.shared.read_short(deadline, read).await;
         }
-        ClientId::of(principal)
-            .scope(self.shared.read_long(deadline, read))
-            .await
-    }
-
-    /// See [`Store::revision_at`].
-    pub async fn revision_at(
-        &self,
-        principal: &Principal,
-        [time_ms, latest_ms]: [u64; 2],
-        deadline: Instant,
-    ) -> Result<Result<Revision, TimeRefusal>, NodeError> {
-        self.auth()
-            .check_user(principal)
-            .map_err(NodeError::Denied)?;
-        let read = move |store: &Store| store.revision_at(time_ms, latest_ms);
         ClientId::of(principal)
             .scope(self.shared.read_long(deadline, read))
             .await

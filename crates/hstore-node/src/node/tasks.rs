@@ -23,7 +23,7 @@ use crate::background::slow_links::SlowLinkCheck;
 use crate::background::stall::StallCheck;
 use crate::background::storage::StoreMaintenance;
 use crate::background::topology::TopologyPublisher;
-use crate::background::{disk, duplicate, events, recovery};
+use crate::background::{disk, duplicate, events, recovery, time_steps};
 use crate::env::Executor;
 use crate::metadata_files::save_lineage;
 use crate::raft::Lineage;
@@ -165,6 +165,7 @@ fn spawn_health(shared: &Shared) {
     let catch_up =
         task!(shared => CatchUp(consensus, local, monitor, rpc, members, reads, is_behind));
     tasks.spawn_critical("catch-up", catch_up.run());
+    tasks.spawn_critical("time steps", time_steps::run(shared.consensus.clone()));
     let links = task!(shared => LinkCheck(consensus, monitor, rpc));
     tasks.spawn_critical("link check", links.run());
     let slow_links = task!(shared => SlowLinkCheck(consensus, monitor, rpc, slow_links));

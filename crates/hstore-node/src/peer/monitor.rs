@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::directory::REDIAL;
 use super::link_test::LinkFault;
+use crate::cluster_time::ClockReading;
 use crate::rollback_window::RollbackWindow;
 use crate::sync::Mutex;
 
@@ -84,6 +85,9 @@ pub(crate) struct Report {
     /// Whether it leads, but its entries reach no majority.
     #[prost(bool, tag = "40")]
     pub(crate) cannot_commit: bool,
+    /// Absent before release 0.5.0.
+    #[prost(message, optional, tag = "41")]
+    pub(crate) clock: Option<ClockReading>,
 }
 
 /// A member's use of its disk and its quota.

@@ -13,6 +13,7 @@ use hstore_core::auth::{AuthCommand, CredentialsCommand};
 use hstore_core::codec::{self, Batch, BatchSummary};
 use hstore_core::id::LeaseTime;
 use hstore_core::proposal::{Command, Proposal};
+use hstore_core::stamp::WallTime;
 use hstore_core::version::ClusterVersion;
 use openraft::EntryPayload;
 use openraft::vote::{RaftLeaderId, RaftVote};
@@ -65,18 +66,18 @@ pub(crate) fn encode_cluster_version(version: ClusterVersion) -> Payload {
 /// Builds an entry payload from encoded proposals and the leader's two clocks.
 pub(crate) fn encode_batch(
     time: LeaseTime,
-    wall_time_ms: Option<u64>,
+    wall_time: Option<WallTime>,
     proposals: Vec<&Bytes>,
 ) -> Payload {
     let batch = Batch { time, proposals };
     let mut bytes = BytesMut::with_capacity(
         HEADER_LEN
             + batch.encoded_len()
-            + wall_time_ms.map_or(0, prost::encoding::encoded_len_varint),
+            + wall_time.map_or(0, |it| 1 + prost::encoding::encoded_len_varint(it.ms)),
     );
     bytes.put_u8(ENTRY_VERSION);
     bytes.put_u8(KIND_BATCH);
-    batch.encode_at(wall_time_ms, &mut bytes);
+    batch.encode_at(wall_time, &mut bytes);
     bytes.freeze().into()
 }
 
@@ -121,6 +122,18 @@ pub fn encoded_proposals(payload: &Bytes) -> Vec<Bytes> {
     proposals.unwrap_or_default()
 }
 
+/// Returns the time of day and the lease time of a batch. A batch from before cluster version 5
+/// has only the latter.
+pub fn entry_times(payload: &Bytes) -> (Option<WallTime>, Option<LeaseTime>) {
+    let Ok(Body::Batch(batch)) = decode_body(payload) else {
+        return (None, None);
+    };
+    match Batch::times(&batch) {
+        Some((wall_time, lease_time)) => (Some(wall_time), Some(lease_time)),
+        None => (None, Batch::decode(batch).ok().map(|it| it.time)),
+    }
+}
+
 /// Removes the proposals that carry the trust document from an entry's payload. Also returns the
 /// timestamp if the entry is a batch.
 pub(super) fn without_trust(payload: Bytes) -> (Bytes, Option<LeaseTime>) {
@@ -139,12 +152,7 @@ pub(super) fn without_trust(payload: Bytes) -> (Bytes, Option<LeaseTime>) {
     };
     let kept = batch.proposals.iter().filter(is_kept).collect();
     (
-        encode_batch(
-            batch.time,
-            Batch::wall_time_ms(&payload[HEADER_LEN..]),
-            kept,
-        )
-        .bytes,
+        encode_batch(batch.time, entry_times(&payload).0, kept).bytes,
         Some(batch.time),
     )
 }
@@ -177,7 +185,7 @@ pub fn without_signing_keys(payload: Bytes) -> Bytes {
     }
     encode_batch(
         batch.time,
-        Batch::wall_time_ms(&payload[HEADER_LEN..]),
+        entry_times(&payload).0,
         batch.proposals.iter().collect(),
     )
     .bytes

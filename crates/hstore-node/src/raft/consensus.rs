@@ -10,6 +10,7 @@ use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
 use hstore_core::reply::Outcome;
 use hstore_core::settings::Settings;
+use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
 use hstore_storage::store::Store;
@@ -37,8 +38,8 @@ use super::reply_budget::ReplyBudget;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::OpenRaft;
 use super::types::{AppendHook, TypeConfig, Vote, core_log_id, core_membership, raft_log_id};
+use crate::cluster_time::ClusterClock;
 use crate::damage::Cause;
-use crate::env::WallClock;
 use crate::peer::{Monitor, RpcClient};
 use crate::status::{LeaderState, Role};
 use crate::sync::Mutex;
@@ -75,7 +76,7 @@ pub(crate) struct Consensus {
     pub(crate) replies: ReplyBudget,
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
-    pub(super) wall_clock: Arc<dyn WallClock>,
+    pub(super) cluster_clock: Arc<ClusterClock>,
     /// Whether every other member has reported that it can store stamps.
     pub(crate) peers_store_stamps: Arc<AtomicBool>,
     pub(super) contact: Arc<Mutex<Contact>>,
@@ -282,7 +283,7 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
-        let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time_ms(), proposals);
+        let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time(), proposals);
         payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);
@@ -314,11 +315,32 @@ impl Consensus {
     }
 
     /// Returns the time for an entry, once every member can apply an entry that has one.
-    fn wall_time_ms(&self) -> Option<u64> {
-        let is_supported = self.store.stamp_clock().is_some()
-            || self.store.cluster_version() >= ClusterVersion::TOPOLOGY
+    fn wall_time(&self) -> Option<WallTime> {
+        let version = self.store.cluster_version();
+        let has_status = version >= ClusterVersion::CLUSTER_TIME;
+        let is_supported = has_status
+            || self.store.stamp_clock().is_some()
+            || version >= ClusterVersion::TOPOLOGY
                 && self.peers_store_stamps.load(Ordering::Relaxed);
-        is_supported.then(|| self.wall_clock.since_epoch().as_millis() as u64)
+        if !is_supported {
+            return None;
+        }
+        let (ms, status) = self.cluster_clock().stamp();
+        if has_status {
+            let status = Some(status);
+            return Some(WallTime { ms, status });
+        }
+        // Without a status, a time in the future would stay until the rollback window ends.
+        let last_ms = self.store.stamp_clock().map(|it| it.now_ms);
+        let is_guess = status == TimeStatus::Uncertain && !self.cluster_clock.now().is_known;
+        let cautious_ms = is_guess.then(|| self.cluster_clock.earliest_ms().or(last_ms));
+        let ms = cautious_ms.flatten().filter(|it| *it > 0).unwrap_or(ms);
+        Some(WallTime { ms, status: None })
+    }
+
+    /// Returns the clock that keeps the cluster's time.
+    pub(crate) fn cluster_clock(&self) -> &Arc<ClusterClock> {
+        &self.cluster_clock
     }
 
     /// Returns this node's current view of the leadership and membership.

@@ -62,7 +62,7 @@ pub use archive::CommittedEntry;
 pub(crate) use backlog::Hold;
 pub(crate) use changes::StateChanges;
 pub(crate) use codec::encode_payload;
-pub use codec::{encoded_proposals, without_signing_keys};
+pub use codec::{encoded_proposals, entry_times, without_signing_keys};
 pub(crate) use consensus::{Consensus, ProposeError};
 pub(crate) use disk_health::Grade;
 #[cfg(test)]

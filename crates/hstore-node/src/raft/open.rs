@@ -22,6 +22,7 @@ use super::recovery::{Storage, start_error};
 use super::reply_budget::ReplyBudget;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::{OpenRaft, StateMachine};
+use crate::cluster_time::ClusterClock;
 use crate::config::NodeOptions;
 use crate::env::{Env, Executor};
 use crate::error::StartError;
@@ -75,6 +76,8 @@ impl ConsensusBuilder<'_> {
             announcements: Arc::default(),
         };
         let node = self.identity.node;
+        let cluster_clock = Arc::new(ClusterClock::new(node, self.env.clock.clone()));
+        cluster_clock.set_voters(&applied.borrow().membership);
         let config = Arc::new(raft_config(&self.identity.cluster_name, &timing)?);
         let raft = OpenRaft::new(node.0, config, network.clone(), log.clone(), machine);
         let raft = raft.await.map_err(|error| self.start_error(&error))?;
@@ -106,7 +109,7 @@ impl ConsensusBuilder<'_> {
             replies,
             timeline,
             clock,
-            wall_clock: self.env.clock.clone(),
+            cluster_clock,
             peers_store_stamps: Arc::default(),
             contact: Arc::default(),
             disk: Arc::default(),

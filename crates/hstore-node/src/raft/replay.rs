@@ -117,7 +117,7 @@ impl Replay {
                         return Ok(self.store.apply_stamped_until(
                             id,
                             batch,
-                            Batch::wall_time_ms(&bytes),
+                            Batch::times(&bytes),
                             last,
                         )?);
                     }

@@ -44,6 +44,9 @@ pub struct ArchiveStatus {
     /// The reasons why followers could not continue the backup.
     #[prost(string, repeated, tag = "8")]
     pub warnings: Vec<String>,
+    /// The IDs of the stopped clusters from which this one descends, and that still have a backup there.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub predecessors: Vec<u64>,
 }
 
 /// The status that a node reports, and the warnings that followers have sent to it.

@@ -51,6 +51,7 @@ impl Shared {
             is_out_of_memory: self.consensus.is_out_of_memory(),
             cannot_commit: !self.blocking_voters.lock().is_empty(),
             is_caught_up: Some(self.members.is_caught_up()),
+            clock: Some(self.consensus.cluster_clock().reading()),
             applied: self.consensus.applied().borrow().index().0,
         })
     }

@@ -112,7 +112,9 @@ impl Host {
             ControlFlow::Continue(())
         });
         let (key, mut block) = first.unwrap();
-        *block.last_mut().unwrap() ^= mask;
+        // The block ends with its stamps, which the hashes do not cover.
+        let middle = block.len() / 2;
+        block[middle] ^= mask;
         if fixes_checksum {
             let checksum = crc32c::crc32c(&[&block[..10], &block[14..]].concat());
             block[10..14].copy_from_slice(&checksum.to_le_bytes());

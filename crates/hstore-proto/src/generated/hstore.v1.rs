@@ -17,6 +17,8 @@ pub struct GetBackupStatusResponse {
     pub gap: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "7")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(fixed64, repeated, tag = "8")]
+    pub predecessors: ::prost::alloc::vec::Vec<u64>,
 }
 /// Generated client implementations.
 pub mod backup_client {
@@ -4148,11 +4150,15 @@ pub struct FindRevisionRequest {
     pub is_age: bool,
     #[prost(bool, tag = "3")]
     pub serializable: bool,
+    #[prost(bool, tag = "4")]
+    pub for_compaction: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindRevisionResponse {
     #[prost(int64, tag = "1")]
     pub revision: i64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
 }
 /// Generated client implementations.
 pub mod kv_client {

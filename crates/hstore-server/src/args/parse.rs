@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _, ValueEnum as _};
 use hstore_term::text::split_list;
 
-use super::{BackupCommand, Cli, CliCommand, ConfigCommand, Output, Restart, Stop, Targets};
+use super::{Cli, CliCommand, ConfigCommand, Output, Restart, Stop, Targets};
 
 impl Cli {
     /// Parses `arguments`, which starts with the program name.
@@ -71,9 +71,7 @@ impl CliCommand {
                 config.command,
                 ConfigCommand::Check(_) | ConfigCommand::Print { node: None, .. }
             ),
-            CliCommand::Backup(
-                BackupCommand::List(backup) | BackupCommand::Verify { source: backup, .. },
-            ) => backup.source.is_none(),
+            CliCommand::Backup(backup) => backup.source().source.is_none(),
             CliCommand::List(_)
             | CliCommand::Status(_)
             | CliCommand::Logs(_)
@@ -128,7 +126,7 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
             has_host,
             "-h HOST needs a running node: use `config print --node NODE`",
         ),
-        CliCommand::Backup(BackupCommand::List(_) | BackupCommand::Verify { .. }) => (
+        CliCommand::Backup(_) => (
             has_host,
             "-h HOST selects the cluster whose backup is read; pass it or SOURCE, not both",
         ),

@@ -32,7 +32,7 @@ pub(crate) struct Restore {
         long,
         value_name = "REVISION",
         conflicts_with = "to_time",
-        value_parser = clap::value_parser!(i64).range(1..)
+        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
     )]
     to_revision: Option<i64>,
     /// Restore the state at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
@@ -100,6 +100,34 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         keys: Keys,
     },
+    /// Delete the backups of the clusters that a recovered or restored one has replaced.
+    Prune(Prune),
+}
+
+/// Arguments of `backup prune`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Prune {
+    #[command(flatten)]
+    pub(crate) source: BackupSource,
+    /// Delete only this cluster's backup, even if the archive has no successor of it.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub(crate) source_cluster: Option<ClusterId>,
+    /// Show what would be deleted, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation prompt.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+impl BackupCommand {
+    pub(crate) fn source(&self) -> &BackupSource {
+        match self {
+            BackupCommand::List(source)
+            | BackupCommand::Verify { source, .. }
+            | BackupCommand::Prune(Prune { source, .. }) => source,
+        }
+    }
 }
 
 /// The archive that `backup` reads.

@@ -17,8 +17,7 @@ use crate::args::{BackupCommand, BackupSource, Output};
 use crate::reach::discover::find_cluster;
 
 pub(super) async fn run(command: BackupCommand, output: Output) -> Result<Exit, CommandError> {
-    let (BackupCommand::List(source) | BackupCommand::Verify { source, .. }) = &command;
-    let archive = open_archive(&locate(source).await?).await?;
+    let archive = open_archive(&locate(command.source()).await?).await?;
     match command {
         BackupCommand::List(_) => {
             list(&archive, output);
@@ -28,6 +27,7 @@ pub(super) async fn run(command: BackupCommand, output: Output) -> Result<Exit, 
             let identities = Identities::read(&keys.identity)?;
             verify(&archive.with_identities(identities), output).await
         }
+        BackupCommand::Prune(args) => super::backup_prune::run(&archive, &args, output).await,
     }
 }
 
@@ -91,7 +91,11 @@ fn list(archive: &Archive, output: Output) {
         output::eprint_line(format_args!("warning: {error}"));
     }
     if output.is_json() {
-        let clusters: Vec<Value> = archive.catalogs().iter().map(catalog_json).collect();
+        let clusters: Vec<Value> = archive
+            .catalogs()
+            .iter()
+            .map(|it| catalog_json(archive, it))
+            .collect();
         output::print_line(json!({ "source": archive.to_string(), "clusters": clusters }));
         return;
     }
@@ -109,6 +113,12 @@ fn list(archive: &Archive, output: Output) {
     output::print_line(table.render());
     for catalog in archive.catalogs() {
         let cluster = catalog.cluster();
+        if let Some(successor) = archive.successor_of(catalog) {
+            output::eprint_line(format_args!(
+                "note: cluster {cluster} was replaced by {successor}, and its backup does not \
+                 expire; delete it with hstore-server backup prune"
+            ));
+        }
         for gap in catalog.gaps() {
             output::eprint_line(format_args!(
                 "warning: cluster {cluster} lacks log entries {} to {}",
@@ -119,7 +129,7 @@ fn list(archive: &Archive, output: Output) {
     output::eprint_line(Totals::of(archive));
 }
 
-fn catalog_json(catalog: &Catalog) -> Value {
+fn catalog_json(archive: &Archive, catalog: &Catalog) -> Value {
     let point = |point: Point| {
         let time = timestamp::format(point.time_us);
         json!({ "revision": point.revision.0, "index": point.index.0, "time": time })
@@ -131,6 +141,7 @@ fn catalog_json(catalog: &Catalog) -> Value {
     let snapshots = catalog.snapshots().iter().map(|it| point(it.name.point));
     json!({
         "cluster_id": catalog.cluster().to_string(),
+        "replaced_by": archive.successor_of(catalog).map(|it| it.to_string()),
         "ranges": ranges.collect::<Value>(),
         "gaps": gaps.collect::<Value>(),
         "snapshots": snapshots.collect::<Value>(),

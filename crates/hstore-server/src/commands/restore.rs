@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFile};
+use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFile, timestamp};
 use hstore_encryption::Identities;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
@@ -103,6 +103,8 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
             "node": builder.name,
             "data": builder.data.display().to_string(),
             "revision": restored.revision.0,
+            "time": restored.written_us.map(timestamp::format),
+            "users": restored.users,
             "keys": restored.keys,
             "leases": restored.leases,
             "former_cluster_id": restored.former_cluster.to_string(),
@@ -119,12 +121,23 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
         builder.name,
         builder.cluster_name
     ));
+    let written = restored.written_us.map(timestamp::format);
+    let written = written.map_or_else(String::new, |time| format!(", last written at {time}"));
+    output::eprint_line(format_args!(
+        "  source  cluster {}{written}",
+        restored.former_cluster
+    ));
     output::eprint_line(format_args!("  data    {data}"));
     let tls = if restored.needs_tls { " --tls" } else { "" };
     output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, tls)));
     if restored.needs_tls {
         output::eprint_line(
             "  note    root has no password, so TLS is needed; clients need new certificates",
+        );
+    }
+    if restored.users > 0 {
+        output::eprint_line(
+            "  users   are as they were then; repeat any later removal or change of a password",
         );
     }
     if let Some(target) = &restored.former_backup {

@@ -154,7 +154,7 @@ impl Store {
             }
             ApplyItem::Batch(bytes) => {
                 let mut slab = self.slab.lock().expect(NOT_POISONED);
-                let time_ms = Batch::wall_time_ms(&bytes).map(|it| machine.advance_stamp_clock(it));
+                let time_ms = Batch::times(&bytes).map(|it| machine.advance_stamp_clock(it));
                 let mut view = ApplyView::new(self, &mut slab, writer, time_ms);
                 outcomes = apply_batch(machine, &mut view, id.index, bytes)?;
                 self.check_healthy()?;
@@ -181,6 +181,7 @@ impl Store {
         shared.lease_count = machine.lease_count();
         shared.least_memory = machine.least_memory();
         shared.stamp_clock = machine.stamp_clock();
+        shared.clock_history.copy_from(machine.clock_history());
         shared.next_lease_end = machine.next_lease_end();
         if shared.notices_version != machine.notices_version() {
             shared.notices = Arc::new(machine.notices());

@@ -72,6 +72,7 @@ use std::sync::{
 };
 
 use hstore_core::auth::Auth;
+use hstore_core::clock_history::ClockHistory;
 use hstore_core::error::ErrorCode;
 use hstore_core::functions::Functions;
 use hstore_core::id::{LeaseTime, LogId, LogIndex, Revision};
@@ -97,7 +98,7 @@ use block_directory::BlockDirectory;
 use marker::{CleanShutdown, Marker};
 
 #[doc(hidden)]
-pub use self::stamps::TimeRefusal;
+pub use self::stamps::{Selection, TimeRefusal};
 pub use crate::deprecated::in_store::*;
 pub use crate::slab::detach;
 pub use checkpoint::resolve_manifest;
@@ -190,6 +191,7 @@ struct Shared {
     /// Records not yet flushed to a block.
     write_buffer: WriteBuffer,
     stamp_clock: Option<StampClock>,
+    clock_history: ClockHistory,
     directory: BlockDirectory,
     /// `None` once the store is closed.
     engine: Option<ActiveEngine>,

@@ -9,11 +9,12 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use hstore_core::codec::Batch;
-use hstore_core::id::{LogId, LogIndex, Revision};
+use hstore_core::id::{LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::record::Meta;
+use hstore_core::stamp::WallTime;
 
 use super::apply::ApplyView;
 use super::{
@@ -50,13 +51,13 @@ impl Store {
         self.apply_stamped_until(id, batch, None, last)
     }
 
-    /// Like [`Store::apply_until`], with the batch's [`Batch::wall_time_ms`].
+    /// Like [`Store::apply_until`], with the batch's [`Batch::times`].
     #[doc(hidden)]
     pub fn apply_stamped_until(
         &self,
         id: LogId,
         batch: Batch,
-        time_ms: Option<u64>,
+        times: Option<(WallTime, LeaseTime)>,
         last: Revision,
     ) -> Result<ControlFlow<()>, StoreFault> {
         self.check_healthy()?;
@@ -64,7 +65,7 @@ impl Store {
         let applied = {
             let mut machine = self.lock_machine();
             let mut slab = self.slab.lock().expect(NOT_POISONED);
-            let time_ms = time_ms.map(|it| machine.advance_stamp_clock(it));
+            let time_ms = times.map(|it| machine.advance_stamp_clock(it));
             let mut view = ApplyView::new(self, &mut slab, None, time_ms);
             apply_proposals(&mut machine, &mut view, id.index, batch, last)
         };

@@ -190,6 +190,7 @@ impl Shared {
         Shared {
             index: loaded.catalog.index,
             stamp_clock: state.machine.stamp_clock(),
+            clock_history: state.machine.clock_history().clone(),
             write_buffer: WriteBuffer::after(end_of(state.machine.revision())),
             directory: loaded.catalog.directory,
             engine: Some(loaded.active),

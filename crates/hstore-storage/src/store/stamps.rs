@@ -2,10 +2,13 @@
 //!
 //! Stamps are stored with their records, so they need no index and are compacted with them.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
-use hstore_core::id::Revision;
+use hstore_core::clock_history::{Candidates, ClockHistory, Doubt, LogEnd, TimeQuery};
+use hstore_core::id::{LeaseTime, Revision};
 use hstore_core::record::Position;
-use hstore_core::stamp::{Stamp, StampClock};
+use hstore_core::stamp::{Stamp, StampClock, WallTime};
 
 use super::{Store, StoreFault, fetch};
 use crate::blocks::Block;
@@ -18,8 +21,21 @@ pub enum TimeRefusal {
     NoTimes,
     /// The time precedes the history, which starts at this one.
     TooOld(u64),
-    /// The next revision has this time, which is in the future and so cannot be its real one.
-    ClockAhead(u64),
+    /// Any revision from the first to the second may have been current.
+    Ambiguous([Revision; 2]),
+    /// Like `Ambiguous`, while the stamps are held at a time in the future.
+    ClockAhead([Revision; 2]),
+    /// The clock selects this revision, but the running time confirms the age of none.
+    AgeUnconfirmed(Revision),
+}
+
+/// The revision of a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The revision that was current.
+    pub revision: Revision,
+    /// The time at which it was made.
+    pub time_ms: u64,
 }
 
 /// Reads stamps, and keeps the last block for the next one.
@@ -120,55 +136,109 @@ impl Store {
         (meta.mod_revision == revision).then(|| meta.position())
     }
 
-    /// Returns the revision that was current at a time. No real time is later than `latest_ms`.
+    /// Returns whether the log has a history of the cluster's time, and whether it is uncertain.
+    pub fn is_time_uncertain(&self) -> Option<bool> {
+        let history = &self.read().clock_history;
+        (!history.is_empty()).then(|| history.is_uncertain())
+    }
+
+    /// See [`ClockHistory::deviation_ms`].
+    pub fn time_deviation_ms(&self, time_ms: u64, lease: LeaseTime) -> u64 {
+        self.read().clock_history.deviation_ms(time_ms, lease)
+    }
+
+    /// Returns the history of the cluster's time, as if an entry with these times had been applied.
+    pub fn clock_history_until(&self, now: WallTime, lease: LeaseTime) -> ClockHistory {
+        let shared = self.read();
+        let end = LogEnd {
+            position: shared.revision.0,
+            compacted: shared.compacted.0,
+            time_ms: shared.stamp_clock.map_or(0, |it| it.now_ms),
+        };
+        let mut history = shared.clock_history.clone();
+        history.record(now, lease.max(shared.lease_clock), end);
+        history
+    }
+
+    /// Returns the revision that was current at a time.
     pub fn revision_at(
         &self,
-        time_ms: u64,
-        latest_ms: u64,
-    ) -> Result<Result<Revision, TimeRefusal>, StoreFault> {
+        query: TimeQuery,
+        history: &ClockHistory,
+    ) -> Result<Result<Selection, TimeRefusal>, StoreFault> {
+        let found = self.search_times(|revisions, time_of| {
+            let oldest = *revisions.start();
+            let Candidates { first, last } = history.select(query, revisions, &mut *time_of)?;
+            Ok(if last < oldest {
+                Err(TimeRefusal::TooOld(time_of(oldest)?))
+            } else if first < last {
+                Err(TimeRefusal::Ambiguous(
+                    [first.max(oldest), last].map(Revision),
+                ))
+            } else {
+                let (revision, time_ms) = (Revision(last), time_of(last)?);
+                Ok(Selection { revision, time_ms })
+            })
+        })?;
+        Ok(found.unwrap_or(Err(TimeRefusal::NoTimes)))
+    }
+
+    /// Returns the revisions in the history that were made with a stamp.
+    pub fn stamped_revisions(&self) -> RangeInclusive<i64> {
+        let shared = self.read();
+        let clock = shared.stamp_clock.filter(|it| it.since_ms > 0);
+        let unstamped = clock.map_or(shared.revision.0, |it| it.since_revision);
+        shared.compacted.0.max(unstamped.saturating_add(1))..=shared.revision.0
+    }
+
+    /// Returns the revisions in the history whose times are in doubt.
+    pub fn doubtful_revisions(&self, history: &ClockHistory) -> Result<Vec<Doubt>, StoreFault> {
+        let found =
+            self.search_times(|_, time_of| history.doubts(self.stamped_revisions(), time_of))?;
+        Ok(found.unwrap_or_default())
+    }
+
+    /// Returns the time of a revision in the history, or 0.
+    pub fn time_of(&self, revision: Revision) -> Result<u64, StoreFault> {
+        let found = self.search_times(|revisions, time_of| {
+            let is_known = revisions.contains(&revision.0);
+            is_known.then(|| time_of(revision.0)).transpose()
+        })?;
+        Ok(found.flatten().unwrap_or(0))
+    }
+
+    /// Runs `search` on the revisions that have times, if there are any.
+    fn search_times<T>(
+        &self,
+        mut search: impl FnMut(RangeInclusive<i64>, &mut TimeReader<'_>) -> Result<T, StoreFault>,
+    ) -> Result<Option<T>, StoreFault> {
         let (_index, mut reader) = (self.hold_index()?, StampReader::new(self));
         let Some(clock) = self.stamp_clock().filter(|it| it.since_ms > 0) else {
-            return Ok(Err(TimeRefusal::NoTimes));
-        };
-        let mut time_of = |revision| {
-            reader
-                .read(Position {
-                    revision: Revision(revision),
-                    sub: 0,
-                })
-                .map(|it| it.time_ms)
+            return Ok(None);
         };
         loop {
-            let bounds = self.bounds();
-            let mut low = bounds.compacted.0.max(clock.since_revision);
-            let oldest = match (low > clock.since_revision)
-                .then(|| time_of(low))
-                .transpose()?
-            {
-                None => clock.since_ms,
-                // A restore has skipped to this revision, and nothing has been written since.
-                Some(0) => clock.now_ms,
-                Some(time_ms) => time_ms,
-            };
-            // The result is in `low..=high`, and `next_ms` is the time of the revision after them.
-            let (mut high, mut next_ms) = (bounds.revision.0, oldest);
-            while low < high && oldest <= time_ms {
-                let middle = high - (high - low) / 2;
-                match time_of(middle)? {
-                    found if found <= time_ms => low = middle,
-                    found => (high, next_ms) = (middle - 1, found),
+            let (bounds, mut lowest) = (self.bounds(), i64::MAX);
+            let oldest = bounds.compacted.0.max(clock.since_revision);
+            let mut time_of = |revision: i64| {
+                if revision == clock.since_revision {
+                    return Ok(clock.since_ms);
                 }
+                lowest = lowest.min(revision);
+                let (revision, sub) = (Revision(revision), 0);
+                Ok(match reader.read(Position { revision, sub })?.time_ms {
+                    // A restore has skipped to this revision, and nothing has been written since.
+                    0 => clock.now_ms,
+                    time_ms => time_ms,
+                })
+            };
+            let found = search(oldest..=bounds.revision.0, &mut time_of)?;
+            // After a concurrent compaction, some of the times were those of later records.
+            if self.compacted().0 <= lowest {
+                return Ok(Some(found));
             }
-            if self.compacted().0 > low {
-                continue;
-            }
-            return Ok(if next_ms > latest_ms {
-                Err(TimeRefusal::ClockAhead(next_ms))
-            } else if time_ms < oldest {
-                Err(TimeRefusal::TooOld(oldest))
-            } else {
-                Ok(Revision(low))
-            });
         }
     }
 }
+
+/// Reads the time of a revision.
+type TimeReader<'a> = dyn FnMut(i64) -> Result<u64, StoreFault> + 'a;

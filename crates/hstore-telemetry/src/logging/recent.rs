@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
 
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -105,10 +104,9 @@ impl RecentLogs {
             text.truncate(boundary.unwrap_or(0));
             text.push('…');
         }
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let mut line = LogRecord {
             number: 0,
-            time_ms: since.map_or(0, |since| since.as_millis() as u64),
+            time_ms: hstore_net::clock::host_time().as_millis() as u64,
             level,
             target: target.to_owned(),
             text,

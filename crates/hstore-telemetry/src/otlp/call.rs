@@ -6,7 +6,6 @@
 //! Invariant: the span of a call is the parent of all its stage spans and encloses them in time.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hstore_node::{RemoteTrace, RequestTrace, TraceTimestamps};
@@ -215,6 +214,5 @@ impl Clock {
 }
 
 fn unix_ns() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_nanos() as u64)
+    hstore_net::clock::host_time().as_nanos() as u64
 }

@@ -14,7 +14,7 @@ use hstore_net::x509::{Verifier, certified_key, has_name};
 use hstore_tls::{Access, Port, PortFiles, Protocol, Security, Supplied};
 use tokio::io::{AsyncReadExt as _, duplex};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 use crate::pki::{Chain, Pki};
@@ -195,7 +195,8 @@ fn each_certificate_of_a_bundle_is_judged_on_its_own() {
         ("ca /CN=a expired > leaf", false),
         ("ca /CN=a -sha256", false),
     ] {
-        let verified = verifier.verify_client(&read(text), &[], UnixTime::now());
+        let verified =
+            verifier.verify_client(&read(text), &[], hstore_net::clock::certificate_time());
         assert_eq!(verified.is_ok(), is_valid, "{text}");
     }
 }
@@ -208,7 +209,9 @@ fn search_for_issuers_is_bounded() {
     let (verifier, _) = Verifier::new(&certificates(&pki.chain("ca").root)).unwrap();
     for text in [long, ambiguous] {
         let chain = certificates(&pki.chain(&text).certificates);
-        let defect = verifier.find_defect(&chain, UnixTime::now()).expect(&text);
+        let defect = verifier
+            .find_defect(&chain, hstore_net::clock::certificate_time())
+            .expect(&text);
         assert!(defect.to_string().contains("too many possible issuers"));
     }
 }

@@ -26,10 +26,16 @@ pub(crate) fn shifted(
     command
 }
 
-pub(crate) fn correct(world: &World) {
+fn correct(world: &World) {
+    shift(world, 0);
+}
+
+pub(crate) fn shift(world: &World, seconds: i64) {
     // The file is mapped, so it must not be truncated.
     let file = fs::File::options().write(true).open(world.path("shift"));
-    file.unwrap().write_all_at(&[0; 8], 0).unwrap();
+    file.unwrap()
+        .write_all_at(&seconds.to_ne_bytes(), 0)
+        .unwrap();
 }
 
 #[test]

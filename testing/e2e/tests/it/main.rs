@@ -28,6 +28,7 @@ mod catch_up;
 mod changes;
 mod cli;
 mod clock;
+mod cluster_time;
 mod completion;
 mod configuration;
 mod continuous_backup;

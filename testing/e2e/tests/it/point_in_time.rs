@@ -26,18 +26,18 @@ const KILLS: usize = 3;
 /// Acknowledged writes before and after each kill.
 const WRITES_PER_PHASE: usize = 100;
 
-fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap().as_micros() as u64
 }
 
-fn to_time(time_us: u64) -> String {
+pub(crate) fn to_time(time_us: u64) -> String {
     let (seconds, micros) = (time_us / 1_000_000, time_us % 1_000_000);
     format!("--to-time @{seconds}.{micros:06}")
 }
 
 /// Archives the node's cluster to the directory `archive`.
-fn enable_backup(world: &World, node: &Node) {
+pub(crate) fn enable_backup(world: &World, node: &Node) {
     let (address, archive) = (node.address(), world.path("archive"));
     let set = format!("-h {address} config set backup {}", archive.display());
     // The setting is refused until the cluster has raised its version.
@@ -46,7 +46,7 @@ fn enable_backup(world: &World, node: &Node) {
 }
 
 /// Waits until the archive reaches `revision`, and returns the cluster's listing.
-fn await_archived(world: &World, revision: i64) -> Value {
+pub(crate) fn await_archived(world: &World, revision: i64) -> Value {
     until("the archive catches up", || {
         let list = world.server("backup list archive --json");
         let cluster = (list.code == 0).then(|| list.json()["clusters"][0].clone())?;
@@ -55,7 +55,7 @@ fn await_archived(world: &World, revision: i64) -> Value {
 }
 
 /// Restores the archive as the node `name`, and starts it.
-fn restore(world: &World, name: &str, flags: &str) -> Node {
+pub(crate) fn restore(world: &World, name: &str, flags: &str) -> Node {
     let args = format!("restore archive --name {name} --data data-{name} {flags}");
     world.server(args).ok();
     world.start(name, "")
@@ -313,7 +313,7 @@ fn prefix_delete_is_undone_from_a_scratch_cluster() {
     outside.stderr_has("available: revisions 1 to ");
     let early = world.server(&["restore", "archive", "--to-time", "1h ago"]);
     early.failed(2, "available: revisions 1 to ");
-    let local = world.server(&["restore", "archive", "--to-time", "2030-05-17 14:30"]);
+    let local = world.server(&["restore", "archive", "--to-time", "2030-05-17 14:30 CST"]);
     local.failed(2, "time zone");
     live.cli("snapshot save saved").ok();
     let file = world.server("restore saved --data data-r1 --to-revision 2");

@@ -3,7 +3,7 @@
 use hstore_harness::clock::compile_shim;
 use serde_json::Value;
 
-use crate::clock::{correct, shifted};
+use crate::clock::shifted;
 use crate::harness::*;
 
 /// Returns the changes under `app/`, oldest first.
@@ -58,7 +58,6 @@ fn stamps_are_equal_on_all_members_and_survive_restarts_backups_and_compaction()
 
 #[test]
 fn commands_take_a_time_and_name_the_oldest_one() {
-    require!(probe("curl --version"));
     let world = World::new();
     let library = require!(compile_shim(world.dir()));
     let launch = |seconds| {
@@ -77,7 +76,8 @@ fn commands_take_a_time_and_name_the_oldest_one() {
     };
     let mut node = launch(-3600);
     node.put("k", "old");
-    correct(&world);
+    node.stop();
+    let node = launch(0);
     node.put("k", "new");
     let newest = |node: &Node| {
         node.cli("history k --json").json()["records"][0]["time"]
@@ -91,13 +91,14 @@ fn commands_take_a_time_and_name_the_oldest_one() {
         node.cli(format!("history k --before {time} -o raw")).ok(),
         "2\t1\told\n"
     );
-    let url = format!("http://{}/read/k", node.address());
-    let head = world.run(&mut world.command("curl", &["-si", &url])).ok();
-    let header = head
-        .lines()
-        .find(|it| it.starts_with("last-modified: "))
-        .unwrap();
-    assert_contains(header, &format!("{} GMT", &time[11..19]));
+    let since = |past: &str| {
+        node.cli(&["history", "k", "--since", past, "-o", "raw"])
+            .ok()
+    };
+    assert_eq!([since(&time), since("3")], ["3\t2\tnew\n"; 2]);
+    assert_eq!(since("1w ago").lines().count(), 2);
+    let of_prefix = node.cli("history k --prefix --since 3").ok();
+    assert!(of_prefix.contains("new") && !of_prefix.contains("old"));
 
     for [command, flag, output] in [
         ["get", "--rev", "old"],
@@ -111,9 +112,60 @@ fn commands_take_a_time_and_name_the_oldest_one() {
     for outside in ["10m ago", "2100-01-01T00:00:00Z"] {
         node.cli(&["get", "k", "--rev", outside]).failed(1, &time);
     }
+}
 
-    node.stop();
-    let node = launch(-7200);
-    node.put("k", "after the clock was set back");
-    assert!(newest(&node) >= time);
+#[test]
+fn date_passes_as_unchanged_only_if_no_write_fell_into_its_second() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let date_of = |name: &str| {
+        let url = format!("http://{}/read/k", node.address());
+        let head = world.run(&mut world.command("curl", &["-si", &url])).ok();
+        let value = head.lines().find_map(|it| it.strip_prefix(name));
+        value.map(str::to_owned)
+    };
+    let send = |method: &str, path: &str, header: &str, date: &str| {
+        let (url, header) = (
+            format!("http://{}{path}", node.address()),
+            format!("{header}: {date}"),
+        );
+        let args = [
+            "-s",
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            "-X",
+            method,
+            "-H",
+            &header,
+            &url,
+        ];
+        world.run(&mut world.command("curl", &args)).ok()
+    };
+    require!(probe("curl --version"));
+    let modified = until("revisions have dates", || {
+        if node.cli("history k --json").stdout.contains("time") {
+            return date_of("last-modified: ");
+        }
+        node.put("k", "first");
+        None
+    });
+    assert_eq!(
+        send("GET", "/read/k", "If-Modified-Since", &modified),
+        "304"
+    );
+    let now = date_of("date: ").unwrap();
+    assert_eq!(
+        send("PUT", "/write/k", "If-Unmodified-Since", &modified),
+        "200"
+    );
+    for date in [&modified, &now] {
+        assert_eq!(send("GET", "/read/k", "If-Modified-Since", date), "200");
+        assert_eq!(send("PUT", "/write/k", "If-Unmodified-Since", date), "412");
+        assert_eq!(
+            send("DELETE", "/delete/k", "If-Unmodified-Since", date),
+            "412"
+        );
+    }
 }

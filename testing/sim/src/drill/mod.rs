@@ -4,6 +4,7 @@
 //! rates to be measured. A drill may damage a majority, which may then refuse requests but must not
 //! return wrong data. It has one writer, so the expected data is always known.
 
+mod clocks;
 mod follower_commit;
 mod links;
 mod losses;
@@ -27,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::plan::Plan;
 use crate::world::{World, soon};
 
+pub(crate) const CLOCKS: &str = "clocks";
 pub(crate) const FOLLOWER_COMMIT: &str = "follower-commit";
 pub(crate) const LINKS: &str = "links";
 pub(crate) const LOSSES: &str = "losses";
@@ -46,6 +48,7 @@ pub(crate) async fn run(world: &World, plan: &Plan, seed: u64) -> Option<Vec<Str
         expected: BTreeMap::new(),
     };
     let result = match plan.scenario.as_str() {
+        CLOCKS => Box::pin(clocks::run(&mut drill)).await,
         FOLLOWER_COMMIT => Box::pin(follower_commit::run(&mut drill, seed)).await,
         LINKS => Box::pin(links::run(&mut drill)).await,
         LOSSES => Box::pin(losses::run(&mut drill)).await,

@@ -1,4 +1,4 @@
-//! Wall clock faults. They verify that no decision of a node depends on the wall clock.
+//! Wall clock faults. They verify that neither consensus nor leases depend on the wall clock.
 
 use rand::RngExt;
 use rand::rngs::StdRng;

@@ -1,11 +1,19 @@
 //! The plans of [`crate::drill`], which chooses its own faults and workload.
 
 use super::{Scenario, swarm};
-use crate::drill::{FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS};
+use crate::drill::{CLOCKS, FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS};
 use crate::plan::Plan;
 
-pub(super) fn all() -> [Scenario; 4] {
+pub(super) fn all() -> [Scenario; 5] {
     [
+        Scenario {
+            name: CLOCKS,
+            about: "times select the right revisions, or are refused, while wall clocks step",
+            plan: |seed| Plan {
+                nodes: [1, 3, 2, 3, 5][(seed % 5) as usize],
+                ..plan(CLOCKS, seed)
+            },
+        },
         Scenario {
             name: FOLLOWER_COMMIT,
             about: "a leader fails while one condition for a follower's commit does not hold",

@@ -30,13 +30,21 @@ impl SimClock {
     pub fn jump(&self, by_ms: i64) {
         self.skew_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
+
+    /// Makes the clock `skew_ms` milliseconds fast.
+    pub(crate) fn set_skew(&self, skew_ms: i64) {
+        self.skew_ms.store(skew_ms, Ordering::Relaxed);
+    }
+
+    /// Returns the correct Unix time in milliseconds.
+    pub(crate) fn true_ms(&self) -> u64 {
+        START_TIME_MS.unsigned_abs() + self.started_at.elapsed().as_millis() as u64
+    }
 }
 
 impl WallClock for SimClock {
     fn since_epoch(&self) -> Duration {
-        let elapsed = self.started_at.elapsed().as_millis() as i64;
-        let skew = self.skew_ms.load(Ordering::Relaxed);
-        let now = START_TIME_MS.saturating_add(elapsed).saturating_add(skew);
-        Duration::from_millis(now.max(0) as u64)
+        let skew_ms = self.skew_ms.load(Ordering::Relaxed);
+        Duration::from_millis(self.true_ms().saturating_add_signed(skew_ms))
     }
 }

@@ -8,20 +8,21 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use hstore_http2::{Reason, Responder};
 use hstore_node::ResponsePermit;
 use http_body::Body as _;
+use hyper::Response;
 use hyper::header::{self, HeaderValue};
-use hyper::{HeaderMap, Response};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::super::incoming::WATCH_WRITE_TIMEOUT;
 use super::super::send_budget::SendPermit;
 use super::super::warnings::Warnings;
 use super::ClientContext;
+use crate::clock::add_date;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::stall::{self, StallTimer, WRITE_TIMEOUT};
 use crate::web::PendingResponse;
@@ -270,17 +271,5 @@ impl BodySender {
             self.progress_bytes = 0;
             deadline.as_mut().reset(Instant::now() + WRITE_TIMEOUT);
         }
-    }
-}
-
-/// Adds the `Date` header (RFC 9110, section 6.6.1).
-fn add_date(headers: &mut HeaderMap) {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the Date header is informational only"
-    )]
-    let now = httpdate::fmt_http_date(SystemTime::now());
-    if let Ok(now) = HeaderValue::try_from(now) {
-        headers.entry(header::DATE).or_insert(now);
     }
 }

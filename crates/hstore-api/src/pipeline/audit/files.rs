@@ -245,7 +245,7 @@ impl Writer {
 
 /// Returns the current time in RFC 3339 format.
 fn timestamp() -> String {
-    let now = OffsetDateTime::now_utc();
+    let now = OffsetDateTime::UNIX_EPOCH + hstore_term::clock::now();
     let (year, month, day) = now.to_calendar_date();
     let (month, (hour, minute, second, milli)) = (u8::from(month), now.to_hms_milli());
     format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")

@@ -1,7 +1,5 @@
 //! Authenticates a caller by the request's token or, without one, by its connection.
 
-use std::time::SystemTime;
-
 use hstore_core::auth::{Auth, AuthRefusal, Credential, Identity, Principal, Proof};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
@@ -187,8 +185,7 @@ pub(crate) fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
     token.or_else(|| headers.get(AUTHORIZATION))
 }
 
-/// Returns the Unix time in seconds. Token expiry uses the wall clock, which need not be exact.
+/// Returns the cluster's time in seconds since the Unix epoch.
 pub(crate) fn now_s() -> u64 {
-    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_secs())
+    hstore_term::clock::now().as_secs()
 }

@@ -26,7 +26,6 @@ pub(super) fn release(watches: BTreeMap<i64, Accounting>) {
     if watches.len() > INLINE_RELEASE_LEN_MAX
         && let Ok(runtime) = Handle::try_current()
     {
-        #[expect(clippy::disallowed_methods, reason = "the task only frees memory")]
         runtime.spawn(async move {
             let _releasing = RELEASING.lock().await;
             for _watch in watches {

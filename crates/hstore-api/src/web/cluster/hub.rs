@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use std::time::SystemTime;
 
 use hstore_core::capacity::{self, Usage};
 use hstore_core::id::{ClusterId, NodeId};
@@ -228,6 +227,5 @@ impl Observations for HubObservations<'_> {
 
 /// Returns the Unix time in milliseconds.
 pub(super) fn now_ms() -> u64 {
-    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64)
+    hstore_term::clock::now().as_millis() as u64
 }

@@ -73,7 +73,7 @@ pub(super) fn metrics(
     }
     scrub::write(node, &mut text);
     certificates::write_credentials(&node.auth(), &mut text);
-    clock::write(&mut text);
+    clock::write(node, &mut text);
     finish(text, security, takeover)
 }
 

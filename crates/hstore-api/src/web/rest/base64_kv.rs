@@ -11,11 +11,11 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::conditional;
 use super::entry::{Pair, decode};
 use super::options::ttl_field;
-use super::read::{self, KeyLookup, find, find_key, not_modified};
+use super::read::{KeyLookup, find, find_key};
 use super::write::{self, OnMissing, put};
-use crate::web::etag;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
@@ -34,7 +34,6 @@ struct Base64Body {
 
 /// Handles `POST /v0/kv`.
 pub(super) async fn post(mut ctx: RequestContext) -> HttpResult {
-    let condition = etag::key_condition(&ctx.headers)?;
     let Base64Body { key, value, ttl } = {
         let body = ctx.body().await?;
         serde_json::from_str(&body.text()?).map_err(|error| {
@@ -48,6 +47,7 @@ pub(super) async fn post(mut ctx: RequestContext) -> HttpResult {
         ttl: ttl_field(ttl.as_deref())?,
     };
     let output = STANDARD.encode(&pair.key);
+    let condition = conditional::write_condition(&ctx, &pair.key).await?;
     let revision = put(&ctx, pair, condition, OnMissing::Conflict).await?;
     let output = json!({"key": output, "revision": revision});
     Ok(write::with_etag(json_response(&output), revision))
@@ -55,22 +55,22 @@ pub(super) async fn post(mut ctx: RequestContext) -> HttpResult {
 
 /// Handles `GET /v0/kv/key/{key}`.
 pub(super) async fn get(ctx: RequestContext) -> HttpResult {
-    let KeyLookup { pair, revision } = match ctx.params.choice(ENCODING) {
+    let found = match ctx.params.choice(ENCODING) {
         None => find_either(&ctx).await?,
         Some(BASE64) => find_key(&ctx, decoded_key(&ctx)?).await?,
         Some(_literal) => find(&ctx).await?,
     };
-    if etag::is_not_modified(&ctx.headers, pair.mod_revision)? {
-        return Ok(not_modified(&pair, revision));
-    }
-    let output = json!({
-        "key": STANDARD.encode(&pair.key),
-        "value": STANDARD.encode(&pair.value),
-        "revision": pair.mod_revision,
-        "create_revision": pair.create_revision,
-        "version": pair.version,
-    });
-    Ok(read::with_validators(&ctx, json_response(&output), &pair, revision).await)
+    let pair = &found.pair;
+    let output = || {
+        json!({
+            "key": STANDARD.encode(&pair.key),
+            "value": STANDARD.encode(&pair.value),
+            "revision": pair.mod_revision,
+            "create_revision": pair.create_revision,
+            "version": pair.version,
+        })
+    };
+    conditional::respond(&ctx, &found, || json_response(&output())).await
 }
 
 /// Handles `DELETE /v0/kv/key/{key}`.

@@ -65,7 +65,12 @@ async fn apply(
     ttl: Option<i64>,
 ) -> Result<ChangeResponse, Problem> {
     let headers = &ctx.headers;
-    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+    let conditions = [
+        header::IF_MATCH,
+        header::IF_NONE_MATCH,
+        header::IF_UNMODIFIED_SINCE,
+    ];
+    if conditions.iter().any(|name| headers.contains_key(name)) {
         return Err(Problem::invalid(
             "a change cannot have conditional headers; use a JSON Patch with a `test` operation",
         ));

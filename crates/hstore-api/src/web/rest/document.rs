@@ -10,31 +10,27 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::de::IgnoredAny;
 
+use super::conditional;
 use super::entry::Pair;
-use super::read::{self, KeyLookup, find, not_modified};
+use super::read::find;
 use super::write::{self, OnMissing, put};
-use crate::web::etag;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::{JSON, ok_response};
 
 /// Handles `GET /api/{key}`.
 pub(super) async fn get(ctx: RequestContext) -> HttpResult {
-    let KeyLookup { pair, revision } = find(&ctx).await?;
-    if let Err(reason) = validate(&pair.value) {
+    let found = find(&ctx).await?;
+    if let Err(reason) = validate(&found.pair.value) {
         let message = format!("the value is not valid JSON ({reason}); use /read to get it");
         let problem = Problem::invalid(message);
         return Err(problem.status(StatusCode::CONFLICT));
     }
-    if etag::is_not_modified(&ctx.headers, pair.mod_revision)? {
-        return Ok(not_modified(&pair, revision));
-    }
-    Ok(read::with_validators(&ctx, ok_response(JSON, pair.value.clone()), &pair, revision).await)
+    conditional::respond(&ctx, &found, || ok_response(JSON, found.pair.value.clone())).await
 }
 
 /// Handles `PUT /api/{key}`.
 pub(super) async fn put_document(mut ctx: RequestContext) -> HttpResult {
-    let condition = etag::key_condition(&ctx.headers)?;
     let document = {
         let body = ctx.body().await?;
         let text = body.text()?;
@@ -48,6 +44,7 @@ pub(super) async fn put_document(mut ctx: RequestContext) -> HttpResult {
         lease: ctx.params.number("lease").unwrap_or_default(),
         ttl: None,
     };
+    let condition = conditional::write_condition(&ctx, &pair.key).await?;
     let revision = put(&ctx, pair, condition, OnMissing::Conflict).await?;
     Ok(write::with_etag(ok_response(JSON, document), revision))
 }

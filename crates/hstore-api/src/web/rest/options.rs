@@ -39,6 +39,10 @@ pub(super) fn parse(
     Ok((options != RequestedOptions::default()).then(|| Arc::new(options)))
 }
 
+pub(super) fn has_idempotency_key(ctx: &RequestContext) -> bool {
+    ctx.headers.contains_key(IDEMPOTENCY_KEY)
+}
+
 /// Parses the `ttl` field of a JSON body.
 pub(super) fn ttl_field(field: Option<&RawValue>) -> Result<Option<i64>, Problem> {
     match field.map(integer) {

@@ -2,32 +2,25 @@
 //!
 //! Invariant: only one chunk of a range is buffered at a time.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_proto::convert::keys;
 use hstore_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use hstore_proto::mvccpb::KeyValue;
-use hstore_term::timestamp;
+use hyper::HeaderMap;
 use hyper::body::Frame;
-use hyper::header::{self, HeaderValue};
-use hyper::{HeaderMap, Response, StatusCode};
+use hyper::header::HeaderValue;
 use serde_json::json;
 use tonic::Status;
-use tonic::body::Body;
 
 use super::entry::Entry;
-use super::wait;
+use super::{conditional, wait};
 use crate::web::accept;
-use crate::web::etag;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
-use crate::web::response::{JSON, empty_response, list_response, ok_response};
+use crate::web::response::{JSON, list_response, ok_response};
 use crate::web::service::{RANGE, RANGE_STREAM, Responses};
 
 pub(super) const TEXT: &str = "text/plain";
@@ -43,25 +36,27 @@ pub(super) async fn one(ctx: RequestContext) -> HttpResult {
         let keys = KeyRange::prefix(&ctx.key());
         return list(ctx, keys).await;
     }
-    let KeyLookup { pair, revision } = find(&ctx).await?;
-    let kind = accept::negotiate(&ctx.headers, &[JSON, TEXT, BYTES])?;
-    if etag::is_not_modified(&ctx.headers, pair.mod_revision)? {
-        return Ok(not_modified(&pair, revision));
-    }
-    let body = if kind == JSON {
-        let mut text = Vec::new();
-        Entry::new(&pair, true).write(&mut text);
-        ok_response(JSON, text)
-    } else {
-        let is_text = kind == TEXT && std::str::from_utf8(&pair.value).is_ok();
-        let kind = if is_text {
-            "text/plain; charset=utf-8"
+    let found = find(&ctx).await?;
+    let (pair, kind) = (
+        &found.pair,
+        accept::negotiate(&ctx.headers, &[JSON, TEXT, BYTES])?,
+    );
+    let render = || {
+        if kind == JSON {
+            let mut text = Vec::new();
+            Entry::new(pair, true).write(&mut text);
+            ok_response(JSON, text)
         } else {
-            kind
-        };
-        ok_response(kind, pair.value.clone())
+            let is_text = kind == TEXT && std::str::from_utf8(&pair.value).is_ok();
+            let kind = if is_text {
+                "text/plain; charset=utf-8"
+            } else {
+                kind
+            };
+            ok_response(kind, pair.value.clone())
+        }
     };
-    Ok(with_validators(&ctx, body, &pair, revision).await)
+    conditional::respond(&ctx, &found, render).await
 }
 
 /// Handles `GET /read`.
@@ -118,42 +113,6 @@ pub(super) fn base_request(ctx: &RequestContext) -> RangeRequest {
 
 pub(super) fn revision_of(response: &RangeResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
-}
-
-/// Like `with_etag`, and adds `Last-Modified` if the time of the value is known.
-pub(super) async fn with_validators(
-    ctx: &RequestContext,
-    mut response: Response<Body>,
-    pair: &KeyValue,
-    revision: i64,
-) -> Response<Body> {
-    // The read of the value has checked the permission.
-    let change = (pair.key.clone(), Revision(pair.mod_revision));
-    let stamps = ctx
-        .node()
-        .stamps(&Principal::Node, vec![change], ctx.deadline)
-        .await;
-    if let Ok([stamp]) = stamps.as_deref()
-        && stamp.time_ms > 0
-    {
-        // RFC 9110, 8.8.2.1 forbids a time in the future.
-        let time = UNIX_EPOCH + Duration::from_millis(stamp.time_ms.min(timestamp::now() / 1000));
-        let value = HeaderValue::try_from(httpdate::fmt_http_date(time)).expect("a date is ASCII");
-        response.headers_mut().insert(header::LAST_MODIFIED, value);
-    }
-    with_etag(response, pair, revision)
-}
-
-/// Adds the key's entity tag and the store revision to a response.
-fn with_etag(mut response: Response<Body>, pair: &KeyValue, revision: i64) -> Response<Body> {
-    let headers = response.headers_mut();
-    headers.insert(header::ETAG, etag::tag(pair.mod_revision));
-    headers.insert(REVISION, HeaderValue::from(revision));
-    response
-}
-
-pub(super) fn not_modified(pair: &KeyValue, revision: i64) -> Response<Body> {
-    with_etag(empty_response(StatusCode::NOT_MODIFIED), pair, revision)
 }
 
 /// Converts a range to etcd's `key` and `range_end`. An empty start becomes `\0`, the lowest key.

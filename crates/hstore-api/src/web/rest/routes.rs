@@ -74,14 +74,28 @@ const ETAG: &[Param] = &[
         "Return 304 if the key is still at this revision.",
     ),
     Param::header("If-Match", "Require the key to be at this revision."),
+    Param::header(
+        "If-Modified-Since",
+        "Return 304 if the key was last written before this date.",
+    ),
+    UNMODIFIED_SINCE,
 ];
+
+const UNMODIFIED_SINCE: Param = Param::header(
+    "If-Unmodified-Since",
+    "Require that the key was last written before this date.",
+);
 
 const CONDITION: &[Param] = &[
     Param::header(
         "If-Match",
         "Require the key to be at this revision, or with `*`, to exist.",
     ),
-    Param::header("If-None-Match", "With `*`, require the key to be absent."),
+    Param::header(
+        "If-None-Match",
+        "Require the key not to be at this revision, or with `*`, to be absent.",
+    ),
+    UNMODIFIED_SINCE,
 ];
 
 const IDEMPOTENCY: &[Param] = &[Param::header(
@@ -260,8 +274,8 @@ const ANY_BYTES: Content = Content {
     schema: binary,
 };
 
-const WRITE_CALLS: &[&str] = &[PUT.path, TXN.path];
-const DELETE_CALLS: &[&str] = &[DELETE.path, TXN.path];
+const WRITE_CALLS: &[&str] = &[PUT.path, TXN.path, RANGE.path];
+const DELETE_CALLS: &[&str] = &[DELETE.path, TXN.path, RANGE.path];
 
 const fn delete_route(route: Route) -> Route {
     route

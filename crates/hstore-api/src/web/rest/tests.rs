@@ -198,11 +198,18 @@ async fn conditional_requests_enforce_preconditions() {
         ("GET", "/read/k", "if-none-match: \"4\"", 200),
         ("GET", "/read/k", "if-match: \"4\"", 412),
         ("GET", "/read/k", "if-match: \"5\"", 200),
+        ("GET", "/read/k", "if-none-match: \"4\", W/\"5\"", 304),
+        ("PUT", "/write/k", "if-match: W/\"5\"", 412),
+        ("PUT", "/write/k", "if-match: \"3\", \"4\"", 412),
+        ("PUT", "/write/k", "if-none-match: \"4\", W/\"5\"", 412),
+        ("PUT", "/update/other", "if-none-match: \"4\"", 404),
         ("DELETE", "/read/k", "if-match: \"4\"", 412),
         ("DELETE", "/read/k?prefix", "if-match: \"5\"", 400),
         ("DELETE", "/read/k", "if-none-match: *", 412),
         ("DELETE", "/read/k", "if-match: \"5\"", 200),
         ("DELETE", "/read/k", "if-match: \"5\"", 404),
+        ("PUT", "/write/k", "if-none-match: \"5\"", 200),
+        ("DELETE", "/read/k", "if-match: \"6\", \"7\"", 200),
     ] {
         let reply = send(world.address, method, path, &[header], b"v").await;
         assert_eq!(reply.status, status, "{method} {path} {header}: {reply:?}");
@@ -211,7 +218,7 @@ async fn conditional_requests_enforce_preconditions() {
             assert_eq!(reply.json()["status"], 412);
         }
     }
-    assert_eq!(world.node.status().store.revision.0, 6);
+    assert_eq!(world.node.status().store.revision.0, 8);
 }
 
 #[tokio::test]

@@ -16,16 +16,17 @@ use hstore_proto::etcdserverpb::response_op::Response as OpResponse;
 use hstore_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
 };
+use hyper::Response;
 use hyper::header;
-use hyper::{Response, StatusCode};
 use serde_json::json;
 use tonic::body::Body;
 
+use super::conditional;
 use super::entry::{Pair, WriteBody, set_bytes};
 use super::options;
 use super::read::{set_revision, to_wire};
 use crate::pipeline::idempotency::RequestedOptions;
-use crate::web::etag::{self, Condition};
+use crate::web::etag::{self, Condition, Preconditions};
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
@@ -66,9 +67,9 @@ pub(super) async fn delete(ctx: RequestContext) -> HttpResult {
 
 /// Deletes `key`, honoring the conditional headers and the `prefix` parameter.
 pub(super) async fn delete_key(ctx: &RequestContext, key: Bytes) -> HttpResult {
-    let condition = etag::key_condition(&ctx.headers)?;
     let is_prefix = ctx.params.flag("prefix");
-    if is_prefix && condition != Condition::Always {
+    if is_prefix && Preconditions::of_write(&ctx.headers)?.as_condition() != Some(Condition::Always)
+    {
         let message = "conditional headers cannot be combined with a prefix";
         return Err(Problem::invalid(message));
     }
@@ -77,6 +78,7 @@ pub(super) async fn delete_key(ctx: &RequestContext, key: Bytes) -> HttpResult {
         let message = "an empty prefix is not allowed because it would delete every key";
         return Err(Problem::new(ErrorCode::EmptyKey, message));
     }
+    let condition = conditional::write_condition(ctx, &key).await?;
     let (key, range_end) = if is_prefix {
         to_wire(KeyRange::prefix(&key))
     } else {
@@ -135,19 +137,20 @@ pub(super) async fn put(
 }
 
 async fn create_or_replace(ctx: &RequestContext, pair: Pair) -> HttpResult {
-    let condition = etag::key_condition(&ctx.headers)?;
+    let condition = conditional::write_condition(ctx, &pair.key).await?;
     let key = pair.key.clone();
     let revision = put(ctx, pair, condition, OnMissing::Conflict).await?;
     Ok(write_response(&key, revision))
 }
 
 async fn replace(ctx: &RequestContext, pair: Pair) -> HttpResult {
-    let condition = match etag::key_condition(&ctx.headers)? {
-        Condition::Absent => {
-            let message =
-                "If-None-Match cannot be used with an update, which requires an existing key";
-            return Err(Problem::invalid(message));
-        }
+    if Preconditions::of_write(&ctx.headers)?.as_condition() == Some(Condition::Absent) {
+        let message =
+            "If-None-Match: * cannot be used with an update, which requires an existing key";
+        return Err(Problem::invalid(message));
+    }
+    let condition = match conditional::write_condition(ctx, &pair.key).await? {
+        Condition::Absent => return Err(not_found(NOTHING_UPDATED)),
         Condition::Always | Condition::Present => Condition::Present,
         Condition::At(revision) => Condition::At(revision),
     };
@@ -216,8 +219,7 @@ async fn txn_if(
     };
     Err(match (current, missing) {
         (None, OnMissing::NotFound(remedy)) => not_found(remedy),
-        (None, OnMissing::Conflict) => precondition_failed("the key does not exist".to_owned()),
-        (Some(revision), _) => precondition_failed(format!("the key is at revision {revision}")),
+        _ => etag::mismatch(current),
     })
 }
 
@@ -278,9 +280,4 @@ fn revision_in(header: Option<&ResponseHeader>) -> i64 {
 
 fn not_found(remedy: &str) -> Problem {
     Problem::with_remedy(ErrorCode::KeyNotFound, "the key does not exist", remedy)
-}
-
-fn precondition_failed(message: String) -> Problem {
-    let problem = Problem::new(ErrorCode::Conflict, message);
-    problem.status(StatusCode::PRECONDITION_FAILED)
 }

@@ -170,14 +170,13 @@ fn snapshots_continue_without_deletes_and_deletes_without_writes() {
 #[test]
 fn time_after_the_correction_of_a_fast_clock_is_restorable() {
     simulate(async |bucket, mut writer| {
-        let epoch = EPOCH.get().unwrap();
-        EPOCH.set(epoch.checked_sub(Duration::from_mins(30)));
+        TestClock::set_skew(1800);
         writer.put_slowly(&["ahead"]).await;
-        EPOCH.set(Some(epoch));
+        TestClock::set_skew(0);
         writer.put_slowly(&["corrected"]).await;
         sleep(SETTLE).await;
         let expected = bucket.restore(RestorePoint::Latest).await.unwrap();
-        let time = RestorePoint::Time(epoch.elapsed().as_micros() as u64);
+        let time = RestorePoint::Time(TestClock::true_time().as_micros() as u64);
         sleep(INTERVAL).await;
         writer.put_slowly(&["later"]).await;
         assert_eq!(bucket.restore(time).await.unwrap(), expected);
@@ -188,10 +187,9 @@ fn time_after_the_correction_of_a_fast_clock_is_restorable() {
 fn snapshot_from_a_fast_clock_expires() {
     simulate(async |bucket, mut writer| {
         writer.set_retention("40s").await;
-        let epoch = EPOCH.get().unwrap();
-        EPOCH.set(epoch.checked_sub(Duration::from_mins(30)));
+        TestClock::set_skew(1800);
         writer.put_slowly(&["ahead"]).await;
-        EPOCH.set(Some(epoch));
+        TestClock::set_skew(0);
         writer.put_slowly(&["corrected"]).await;
         sleep(SETTLE).await;
         assert_eq!(bucket.names(".snap").await.len(), 3);

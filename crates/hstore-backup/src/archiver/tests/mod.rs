@@ -1,6 +1,7 @@
 //! Tests of the archiver with an in-memory node and a real directory.
 
 mod bucket;
+mod clocks;
 mod histories;
 mod model;
 mod s3;
@@ -14,19 +15,18 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::auth::Principal;
 use hstore_core::command::Put;
-use hstore_core::id::{ClusterId, Incarnation, NodeId};
+use hstore_core::id::{ClusterId, Incarnation};
 use hstore_core::proposal::{Command, Proposal};
 use hstore_node::{
     ArchiveStatus, Duplex, Env, Hello, Identity, InlineExecutors, NodeConfig, PeerAddress,
-    Transport, TransportError,
+    Transport, TransportError, WallClock,
 };
-use hstore_runtime::SystemClock;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::clock::{EntryClock, EntryTime, time_us};
+use super::clock::{entry_time, time_us};
 use super::*;
 use crate::catalog::Catalog;
 use crate::format::{Entry, ObjectName, Point, SnapshotName, decode_segment};
@@ -35,8 +35,28 @@ use crate::format::{Entry, ObjectName, Point, SnapshotName, decode_segment};
 const LOG_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// If set, the archiver's wall clock is the simulated time since this instant.
-    pub(super) static EPOCH: Cell<Option<Instant>> = const { Cell::new(None) };
+    static STARTED: Instant = Instant::now();
+    static SKEW_S: Cell<i64> = const { Cell::new(0) };
+}
+
+/// The wall clock of this thread's nodes. It follows the simulated time.
+struct TestClock;
+
+impl TestClock {
+    fn true_time() -> Duration {
+        Duration::from_secs(1_700_000_000) + STARTED.with(Instant::elapsed)
+    }
+
+    fn set_skew(seconds: i64) {
+        SKEW_S.set(seconds);
+    }
+}
+
+impl WallClock for TestClock {
+    fn since_epoch(&self) -> Duration {
+        let true_us = TestClock::true_time().as_micros() as u64;
+        Duration::from_micros(true_us.saturating_add_signed(SKEW_S.get() * 1_000_000))
+    }
 }
 
 struct NoPeers;
@@ -155,7 +175,7 @@ async fn start_node(disk: Arc<MemoryDisk>, configure: fn(&mut NodeConfig)) -> No
         transport: Arc::new(NoPeers),
         disk,
         lanes: Arc::new(InlineExecutors),
-        clock: Arc::new(SystemClock),
+        clock: Arc::new(TestClock),
         engine: Arc::new(MemorySource::new()),
         seed: 1,
         gate: None,
@@ -254,37 +274,31 @@ async fn different_history_under_the_same_cluster_id_is_left_alone() {
     original.archive(original.until_current().map(drop)).await;
 }
 
-#[tokio::test]
-async fn entry_without_an_append_time_is_dated_by_the_lease_clock_or_marked_inexact() {
+#[tokio::test(start_paused = true)]
+async fn entry_keeps_its_logged_time_if_it_is_archived_late() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(1, &dir).await;
+    let node = &cluster.node;
+    sleep(Duration::from_secs(10)).await;
+    let written_us = TestClock::true_time().as_micros() as u64;
     cluster.put("value").await;
-    let id = cluster.node.status().applied.unwrap();
-    let entries = cluster.node.read_committed(id.index).await.unwrap();
+    let entries = node.read_committed(applied_index(node)).await.unwrap();
     let mut entry = entries.unwrap().remove(0);
-    let mut clock = EntryClock::default();
-    let (us, is_exact) = (1_000_000, true);
-    clock.observe(&entry, EntryTime { us, is_exact });
-    entry.lease_time.as_mut().unwrap().0 += 7;
-    assert_eq!(
-        clock.next(&entry, id.leader),
-        EntryTime {
-            us: 1_007_000,
-            is_exact
-        }
-    );
-    // Another node received the entry much later.
-    entry.appended_at = Some(Instant::now());
-    assert_eq!(clock.next(&entry, NodeId(99)).us, 1_007_000);
-    // The lease clock does not relate different terms.
-    entry.entry.id.term.0 += 1;
-    let earlier = entry
-        .appended_at
-        .take()
-        .map(|at| at - Duration::from_secs(1));
-    assert!(!clock.next(&entry, id.leader).is_exact);
-    entry.appended_at = earlier;
-    assert!(!clock.next(&entry, id.leader).is_exact, "it was moved");
+    sleep(Duration::from_secs(10)).await;
+    TestClock::set_skew(500);
+    for appended_at in [None, Some(Instant::now())] {
+        entry.appended_at = appended_at;
+        let time = entry_time(node, &entry, None);
+        assert!(
+            time.is_exact && time.us.abs_diff(written_us) < 5000,
+            "{time:?}"
+        );
+    }
+    // The batch of an earlier release has only a lease time.
+    entry.entry.payload = Bytes::from_static(&[1, 1, 2, 7, 0]);
+    assert!(entry_time(node, &entry, None).is_exact);
+    entry.appended_at = None;
+    assert!(!entry_time(node, &entry, None).is_exact);
 }
 
 #[tokio::test(start_paused = true)]
@@ -307,9 +321,9 @@ async fn entry_is_dated_between_its_request_and_its_response() {
     let mut interval = (0, 0);
     let test = async {
         cluster.until(|status| status.archived_index > 0).await;
-        let before = time_us(Instant::now());
+        let before = time_us(&cluster.node, Instant::now());
         cluster.put("dated").await;
-        interval = (before, time_us(Instant::now()));
+        interval = (before, time_us(&cluster.node, Instant::now()));
         sleep(Duration::from_millis(300)).await;
     };
     cluster.archive(test).await;

@@ -23,25 +23,32 @@ const CHECKS: usize = 5;
 const STEPS_PER_CHECK: usize = 12;
 
 /// `HSTORE_TEST_ARCHIVE_SEEDS` is a range such as `0..200`, which `cargo xtask soak` runs.
-#[test]
-fn restorable_archive_restores_under_random_faults() {
+pub(super) fn for_each_seed(
+    test: impl AsyncFn(StdRng, Arc<Bucket>, Writer) + Copy + Send + 'static,
+) {
     let seeds = std::env::var("HSTORE_TEST_ARCHIVE_SEEDS").unwrap_or_else(|_| "0..8".to_owned());
     let (first, end) = seeds.split_once("..").expect("the seeds are FIRST..END");
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let run = async move |bucket, writer: Writer| {
-            let model = Model {
-                rng: StdRng::seed_from_u64(seed),
-                bucket,
-                writers: vec![(writer.status(), writer)],
-                writers_max: 1 + seed as usize % 2,
-                lost_at: None,
-            };
-            model.run().await;
-        };
+        let run =
+            async move |bucket, writer| test(StdRng::seed_from_u64(seed), bucket, writer).await;
         // A panic shows the name of its thread.
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
         thread.spawn(move || simulate(run)).unwrap().join().unwrap();
     }
+}
+
+#[test]
+fn restorable_archive_restores_under_random_faults() {
+    for_each_seed(async |mut rng, bucket, writer| {
+        let model = Model {
+            writers_max: rng.random_range(1..=2),
+            rng,
+            bucket,
+            writers: vec![(writer.status(), writer)],
+            lost_at: None,
+        };
+        model.run().await;
+    });
 }
 
 struct Model {

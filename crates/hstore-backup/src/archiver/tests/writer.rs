@@ -17,7 +17,6 @@ pub(super) fn simulate(test: impl AsyncFnOnce(Arc<Bucket>, Writer)) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        EPOCH.set(Some(Instant::now()));
         let bucket = Arc::default();
         let mut writer = Writer::start(new_disk(1), Vec::new()).await;
         while writer.node.cluster_version() < ClusterVersion::SUPPORTED {
@@ -27,7 +26,6 @@ pub(super) fn simulate(test: impl AsyncFnOnce(Arc<Bucket>, Writer)) {
         sleep(2 * INTERVAL).await;
         test(bucket, writer).await;
     });
-    EPOCH.set(None);
 }
 
 pub(super) struct Writer {

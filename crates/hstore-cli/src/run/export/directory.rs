@@ -202,7 +202,7 @@ impl Exporter<'_> {
         let file_error = |error| Failure::file(dir, error);
         let read = Read {
             keys_only: true,
-            ..past::read_options(client, self.args.consistency).await?
+            ..past::read_options(self.context, self.args.consistency).await?
         };
         let mut pages = client.pages(KeyRange::prefix(&self.prefix), read, None);
         let (mut revision, mut names_bytes, mut skipped) = (read.revision, 0, BTreeSet::new());

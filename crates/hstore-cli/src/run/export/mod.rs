@@ -37,7 +37,7 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     if let Some(dir) = &args.directory.dir {
         return directory::run(context, args, prefix, dir).await;
     }
-    let read = past::read_options(&context.client, args.consistency).await?;
+    let read = past::read_options(context, args.consistency).await?;
     let keys = KeyRange::prefix(&prefix);
     let stripped = if args.strip_prefix { prefix.len() } else { 0 };
     let mut file = match args.file.clone() {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Alarm, Auth, Settings};
+use crate::clock_history::ClockHistory;
 use crate::codec::{FunctionsMessage, LeaderIdMessage, TrustMessage};
 use crate::stamp::StampClock;
 use crate::topology::Topology;
@@ -66,6 +67,9 @@ pub(crate) struct State {
     pub(crate) topology: Option<Topology>,
     #[prost(message, optional, tag = "49")]
     pub(crate) stamp_clock: Option<StampClock>,
+    /// Absent if it is empty.
+    #[prost(message, optional, tag = "50")]
+    pub(crate) clock_history: Option<ClockHistory>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

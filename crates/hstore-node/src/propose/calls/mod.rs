@@ -71,7 +71,15 @@ impl Calls {
         shutdown: Shutdown,
     ) -> Arc<Calls> {
         let (store, function_bytes_max) = (consensus.store().clone(), limits.bytes_max / 4);
-        let runner = Runner::new(store, env, tasks.clone(), shutdown, function_bytes_max);
+        let clock = consensus.cluster_clock().clone();
+        let runner = Runner::new(
+            store,
+            clock,
+            env,
+            tasks.clone(),
+            shutdown,
+            function_bytes_max,
+        );
         Arc::new(Calls {
             consensus,
             queue,

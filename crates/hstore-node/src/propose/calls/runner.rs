@@ -24,7 +24,8 @@ use hstore_wasm::{Context, LoadError, Module};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::env::{Env, Executor, Executors, WallClock};
+use crate::cluster_time::ClusterClock;
+use crate::env::{Env, Executor, Executors};
 use crate::error::StopReason;
 use crate::memory_plan::PROPOSAL_BYTES_BASE;
 use crate::propose::batch::BATCH_BYTES_MAX;
@@ -74,7 +75,7 @@ pub(super) struct Function {
 pub(super) struct Runner {
     store: Arc<Store>,
     executors: Arc<dyn Executors>,
-    clock: Arc<dyn WallClock>,
+    clock: Arc<ClusterClock>,
     tasks: Tasks,
     shutdown: Shutdown,
     function_bytes_max: usize,
@@ -89,6 +90,7 @@ type CalledFunctions = BTreeMap<String, Arc<Function>>;
 impl Runner {
     pub(super) fn new(
         store: Arc<Store>,
+        clock: Arc<ClusterClock>,
         env: &Env,
         tasks: Tasks,
         shutdown: Shutdown,
@@ -97,7 +99,7 @@ impl Runner {
         Runner {
             store,
             executors: env.lanes.clone(),
-            clock: env.clock.clone(),
+            clock,
             tasks,
             shutdown,
             function_bytes_max,
@@ -211,7 +213,7 @@ impl Runner {
 
     fn context(&self, call: &Input) -> Context {
         Context {
-            now: self.clock.since_epoch(),
+            now: self.clock.now().now,
             seed: self.tasks.random("function seed"),
             result_bytes_max: call.value_bytes_max,
         }

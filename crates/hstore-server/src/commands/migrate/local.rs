@@ -1,7 +1,7 @@
 //! Checks the member on this machine: its flags, certificates, disk and links to the others.
 
 use std::io;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::dns::await_lookup;
@@ -69,7 +69,7 @@ impl LocalMember {
             settings,
             security,
         };
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = hstore_term::clock::now();
         for info in member.security.certificates() {
             match certificate_expiry(&info, &[member.name()], now.as_secs().cast_signed()) {
                 None if info.role == "ca" => {}

@@ -6,7 +6,7 @@ mod rollout;
 pub(super) mod tls;
 pub(super) mod token;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use hstore_term::{CommandError, ErrorCode, output};
 
@@ -23,10 +23,11 @@ pub(super) fn with_own_remedy(error: CommandError) -> CommandError {
 
 /// Describes a Unix time as "in 3 h" or "3 h ago".
 fn relative_time(time_s: i64) -> String {
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time_s.max(0).unsigned_abs());
-    match time.duration_since(SystemTime::now()) {
-        Ok(left) => format!("in {}", output::duration(left)),
-        Err(past) => format!("{} ago", output::duration(past.duration())),
+    let time = Duration::from_secs(time_s.max(0).unsigned_abs());
+    let now = hstore_term::clock::now();
+    match time.checked_sub(now) {
+        Some(left) => format!("in {}", output::duration(left)),
+        None => format!("{} ago", output::duration(now.saturating_sub(time))),
     }
 }
 

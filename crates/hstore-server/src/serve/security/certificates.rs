@@ -12,7 +12,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use hstore_core::auth::ROOT_USER;
 use hstore_core::error::ErrorCode;
@@ -223,21 +223,23 @@ impl Certificates {
     }
 
     /// Returns whether a certificate is past two thirds of its lifetime, or was issued in the future.
-    /// Each counts by its own dates, because the clock can be corrected at any moment.
+    /// Each counts by its own dates, by both the host's clock and the cluster's time, because either can
+    /// be corrected at any moment.
     fn is_due(&self, trust: &Trust) -> bool {
-        let own = self
-            .security
-            .certificates()
-            .into_iter()
-            .filter(|it| it.role != "ca");
+        let mut own = self.security.certificates();
+        own.retain(|it| it.role != "ca");
         let admin =
             (trust.mode() >= TlsMode::Prefer).then(|| self.admin_expires_s.load(Ordering::Relaxed));
+        let (cluster, host) = (hstore_term::clock::now(), hstore_term::clock::host_time());
+        let (earliest, latest) = (cluster.min(host), cluster.max(host));
         let lifetime = self.names.lifetime;
-        own.map(|it| it.expires_s).chain(admin).any(|expires_s| {
-            let expiry = SystemTime::UNIX_EPOCH + Duration::from_secs(expires_s.unsigned_abs());
-            let left = expiry.duration_since(SystemTime::now()).unwrap_or_default();
-            !(lifetime / 3..=lifetime).contains(&left)
-        })
+        let mut expiries = own.iter().map(|it| it.expires_s).chain(admin);
+        own.iter()
+            .any(|it| it.valid_from_s > earliest.as_secs().cast_signed())
+            || expiries.any(|expires_s| {
+                let left = Duration::from_secs(expires_s.unsigned_abs()).saturating_sub(latest);
+                !(lifetime / 3..=lifetime).contains(&left)
+            })
     }
 
     /// Applies each newer document, and renews the certificates when they are due.

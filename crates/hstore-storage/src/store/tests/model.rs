@@ -43,8 +43,7 @@ impl Model {
                     Err(_malformed) => vec![Bytes::new()],
                 };
                 let mut outcomes = Vec::new();
-                let time_ms =
-                    Batch::wall_time_ms(bytes).map(|it| self.machine.advance_stamp_clock(it));
+                let time_ms = Batch::times(bytes).map(|it| self.machine.advance_stamp_clock(it));
                 let first = self.machine.revision().0 + 1;
                 for proposal in &proposals {
                     let Ok(outcome) =

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::store::Selection;
 use bytes::Bytes;
 use hstore_core::auth::Principal;
+use hstore_core::clock_history::{ClockHistory, TimeQuery};
 use hstore_core::codec::Batch;
 use hstore_core::command::{Compact, Delete, Put, RequestId};
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, NodeId, Revision, Term};
@@ -14,6 +16,7 @@ use hstore_core::machine::View;
 use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::reply::Outcome;
+use hstore_core::stamp::WallTime;
 use hstore_core::version::ClusterVersion;
 
 use super::super::{
@@ -277,7 +280,8 @@ impl World {
             && index > 3
         {
             let mut timed = bytes::BytesMut::new();
-            batch.encode_at(Some(100 * index + 150 * (index % 3)), &mut timed);
+            let ms = 100 * index + 150 * (index % 3);
+            batch.encode_at(Some(WallTime { ms, status: None }), &mut timed);
             return ApplyItem::Batch(timed.freeze());
         }
         item
@@ -437,10 +441,10 @@ pub(super) fn assert_matches_model(store: &Store, model: &Model) {
         .take(8)
     {
         let (expected, _) = model.times_ms.iter().rfind(|it| it.1 == time_ms).unwrap();
-        assert_eq!(
-            store.revision_at(*time_ms, u64::MAX).unwrap(),
-            Ok(*expected)
-        );
+        let (time_ms, is_age) = (*time_ms, false);
+        let found = store.revision_at(TimeQuery { time_ms, is_age }, &ClockHistory::default());
+        let revision = *expected;
+        assert_eq!(found.unwrap(), Ok(Selection { revision, time_ms }));
     }
     let all = model.range(&Range::new(KeyRange::all())).unwrap();
     assert_eq!(store.stats().keys, all.count);

@@ -1,0 +1,266 @@
+//! Finds the positions that a time can refer to.
+//!
+//! After a step, nothing shows which of the two clocks was right. The times of an earlier period
+//! are therefore read in both ways: as recorded, and corrected by all steps since. A time selects a
+//! position only if every reading leads to it.
+
+use std::ops::RangeInclusive;
+
+use super::{Cause, ClockHistory, Period, STEP_MIN_MS};
+
+/// A step that has lasted this long counts as a correction, which a restart does not undo.
+const SETTLED_AFTER_MS: u64 = 3_600_000;
+
+/// Two jumps undo each other if they leave at most one part in this many as downtime.
+const REMAINDER_DIVISOR: u64 = 100;
+
+/// A time to select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeQuery {
+    pub time_ms: u64,
+    /// Whether it was counted back from now, and so refers to the current clock.
+    pub is_age: bool,
+}
+
+/// The first and the last position that may have been current at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Candidates {
+    pub first: i64,
+    pub last: i64,
+}
+
+/// Positions whose recorded times are in doubt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    pub positions: RangeInclusive<i64>,
+    /// How far their clock was ahead of the current one, if that is known.
+    pub ahead_ms: Option<i64>,
+}
+
+/// A period with both of its ends.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    after: i64,
+    last: i64,
+    start_ms: u64,
+    end_ms: u64,
+    /// The sum of all later steps, or `None` if the times are not usable.
+    correction_ms: Option<i64>,
+    /// Whether the clock was set back at the end, so that the times may have occurred twice.
+    is_repeated: bool,
+}
+
+/// The step at the start of a period.
+#[derive(Clone, Copy)]
+struct Step {
+    ms: i64,
+    /// Whether an adjacent step cancels it.
+    is_undone: bool,
+}
+
+impl ClockHistory {
+    /// Returns the candidates among `positions`, whose recorded times `time_of` reads. The position
+    /// before them stands for all earlier ones.
+    pub fn select<E>(
+        &self,
+        query: TimeQuery,
+        positions: RangeInclusive<i64>,
+        mut time_of: impl FnMut(i64) -> Result<u64, E>,
+    ) -> Result<Candidates, E> {
+        let before = positions.start() - 1;
+        // The last position that surely preceded the time, and the last that did not surely follow.
+        let (mut reached, mut possible) = (before, *positions.end());
+        let mut repeats = Vec::new();
+        for span in self.spans(&positions, &mut time_of)? {
+            let Some(correction_ms) = span.correction_ms else {
+                continue;
+            };
+            // The steps are measured only to within the tolerance.
+            let margin_ms = correction_ms.signum() * STEP_MIN_MS.cast_signed();
+            let corrected_ms = query
+                .time_ms
+                .saturating_sub_signed(correction_ms.saturating_add(margin_ms));
+            let earlier_ms = corrected_ms.min(query.time_ms);
+            let later_ms = corrected_ms.max(query.time_ms);
+            if earlier_ms >= span.start_ms {
+                reached = reached.max(span.last_by(earlier_ms, &mut time_of)?);
+            }
+            if later_ms < span.end_ms {
+                possible = possible.min(span.last_by(later_ms, &mut time_of)?);
+            }
+            let has_shown = (span.start_ms..span.end_ms).contains(&query.time_ms);
+            if span.is_repeated && has_shown && !query.is_age {
+                repeats.push(span.last_by(query.time_ms, &mut time_of)?);
+            }
+        }
+        let all = || repeats.iter().copied().chain([possible]);
+        Ok(Candidates {
+            first: all().fold(reached, i64::min),
+            last: all().fold(reached, i64::max),
+        })
+    }
+
+    /// Returns the parts of `positions` whose times are in doubt, in order.
+    pub fn doubts<E>(
+        &self,
+        positions: RangeInclusive<i64>,
+        mut time_of: impl FnMut(i64) -> Result<u64, E>,
+    ) -> Result<Vec<Doubt>, E> {
+        let mut doubts: Vec<Doubt> = Vec::new();
+        for span in self.spans(&positions, &mut time_of)? {
+            if span.correction_ms == Some(0) || span.after == span.last {
+                continue;
+            }
+            let (ahead_ms, mut first) = (span.correction_ms.map(i64::wrapping_neg), span.after + 1);
+            let is_continued =
+                |it: &mut Doubt| it.ahead_ms == ahead_ms && *it.positions.end() == span.after;
+            if let Some(previous) = doubts.pop_if(is_continued) {
+                first = *previous.positions.start();
+            }
+            let positions = first..=span.last;
+            doubts.push(Doubt {
+                positions,
+                ahead_ms,
+            });
+        }
+        Ok(doubts)
+    }
+
+    /// Returns the positions before the history, and then each period, limited to `positions`.
+    fn spans<E>(
+        &self,
+        positions: &RangeInclusive<i64>,
+        time_of: &mut impl FnMut(i64) -> Result<u64, E>,
+    ) -> Result<Vec<Span>, E> {
+        let limit = |position: i64| position.clamp(positions.start() - 1, *positions.end());
+        let steps = steps(&self.periods);
+        let mut spans = Vec::with_capacity(self.periods.len() + 2);
+        let (mut next, mut sum_ms) = (None::<(Period, Step)>, 0_i64);
+        // The downtime that follows the current period and any recent steps after it.
+        let mut downtime = None::<Period>;
+        let periods = self.periods.iter().copied().zip(steps).map(Some);
+        for current in periods.rev().chain([None]) {
+            let mut is_uncertain = current.is_some_and(|it| it.0.is_uncertain);
+            if let Some((period, step)) = current.filter(|it| it.0.has_own_clock()) {
+                downtime = downtime.filter(|it| may_be_undone(period, step, *it));
+                is_uncertain |= downtime.is_some();
+                if period.is_downtime() && period.jump_ms > 0 {
+                    downtime = Some(period);
+                }
+            }
+            let is_step = sum_ms.unsigned_abs() > STEP_MIN_MS;
+            spans.push(Span {
+                after: limit(current.map_or(i64::MIN, |it| it.0.after)),
+                last: limit(next.map_or(i64::MAX, |it| it.0.after)),
+                start_ms: current.map_or(0, |it| it.0.start_ms()),
+                end_ms: next.map_or(u64::MAX, |it| it.0.expected_ms),
+                correction_ms: (!is_uncertain).then_some(if is_step { sum_ms } else { 0 }),
+                is_repeated: next.is_some_and(|it| it.1.ms < 0),
+            });
+            sum_ms = sum_ms.saturating_add(current.map_or(0, |it| it.1.ms));
+            next = current;
+        }
+        spans.reverse();
+        self.split_off_future_times(&mut spans, time_of)?;
+        Ok(spans)
+    }
+
+    /// Before the history, a fast clock gave its time to all later entries. Marks them as uncertain.
+    fn split_off_future_times<E>(
+        &self,
+        spans: &mut Vec<Span>,
+        time_of: &mut impl FnMut(i64) -> Result<u64, E>,
+    ) -> Result<(), E> {
+        let agreed = self.periods.iter().find(|it| !it.is_uncertain);
+        let (Some(first), earlier) = (agreed.or(self.periods.first()), spans[0]) else {
+            return Ok(());
+        };
+        let latest_ms = first.start_ms().saturating_add(STEP_MIN_MS);
+        if earlier.end_ms <= latest_ms {
+            return Ok(());
+        }
+        let last = earlier.last_by(latest_ms, time_of)?;
+        spans[0].last = last;
+        spans[0].end_ms = if last > earlier.after {
+            time_of(last)?
+        } else {
+            0
+        };
+        let future = Span {
+            after: last,
+            correction_ms: None,
+            ..earlier
+        };
+        spans.insert(1, future);
+        Ok(())
+    }
+}
+
+impl Span {
+    /// Returns the last position with a time up to `time_ms`, or else the one before the span.
+    fn last_by<E>(
+        &self,
+        time_ms: u64,
+        time_of: &mut impl FnMut(i64) -> Result<u64, E>,
+    ) -> Result<i64, E> {
+        if time_ms >= self.end_ms {
+            return Ok(self.last);
+        }
+        if time_ms < self.start_ms {
+            return Ok(self.after);
+        }
+        let (mut low, mut high) = (self.after, self.last);
+        while low < high {
+            let middle = high - (high - low) / 2;
+            if time_of(middle)? <= time_ms {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
+        }
+        Ok(low)
+    }
+}
+
+/// Returns the step at the start of each period. A host that boots with a wrong clock shows no step
+/// until it is corrected, but then the correction matches the gap before it.
+fn steps(periods: &[Period]) -> Vec<Step> {
+    let step = |period: &Period| Step {
+        ms: period.step_ms(),
+        is_undone: false,
+    };
+    let mut steps: Vec<Step> = periods.iter().map(step).collect();
+    let indexes = || (0..periods.len()).filter(|it| periods[*it].has_own_clock());
+    for (index, next) in indexes().zip(indexes().skip(1)) {
+        let (first, second) = (periods[index], periods[next]);
+        if steps[index].is_undone || !cancel_out(first, second) {
+            continue;
+        }
+        let sizes = match (first.cause(), second.cause()) {
+            (Cause::Step, Cause::Step) => [first.jump_ms, second.jump_ms],
+            (Cause::Step, _) => [first.jump_ms, first.jump_ms.wrapping_neg()],
+            _ => [second.jump_ms.wrapping_neg(), second.jump_ms],
+        };
+        let is_undone = true;
+        [steps[index], steps[next]] = sizes.map(|ms| Step { ms, is_undone });
+    }
+    steps
+}
+
+fn cancel_out(first: Period, second: Period) -> bool {
+    let is_opposite = first.jump_ms.signum() * second.jump_ms.signum() < 0;
+    let remainder_ms = first.jump_ms.saturating_add(second.jump_ms);
+    let downtime_ms_max = first.jump_ms.unsigned_abs() / REMAINDER_DIVISOR;
+    let allowed = -STEP_MIN_MS.cast_signed()..=(STEP_MIN_MS + downtime_ms_max).cast_signed();
+    is_opposite
+        && allowed.contains(&remainder_ms)
+        && first.cause() != Cause::Start
+        && second.cause() != Cause::Start
+}
+
+/// Returns whether the downtime before `next` may hide the reversal of the recent `step`.
+fn may_be_undone(period: Period, step: Step, next: Period) -> bool {
+    let is_recent = next.expected_ms.saturating_sub(period.start_ms()) < SETTLED_AFTER_MS;
+    let has_room = next.jump_ms.saturating_add(step.ms) >= -STEP_MIN_MS.cast_signed();
+    step.ms != 0 && !step.is_undone && is_recent && has_room
+}

@@ -1,0 +1,100 @@
+//! `backup prune`: deletes the backups of clusters that no longer exist.
+
+use hstore_backup::catalog::Catalog;
+use hstore_backup::restore::{Archive, timestamp};
+use hstore_term::{CommandError, Exit, command_error, output, prompt};
+use serde_json::{Value, json};
+
+use crate::args::{Output, Prune};
+
+pub(super) async fn run(
+    archive: &Archive,
+    args: &Prune,
+    output: Output,
+) -> Result<Exit, CommandError> {
+    let is_selected = |catalog: &&Catalog| match args.source_cluster {
+        Some(id) => id == catalog.cluster(),
+        None => archive.successor_of(catalog).is_some(),
+    };
+    let selected: Vec<&Catalog> = archive.catalogs().iter().filter(is_selected).collect();
+    if let Some(id) = args.source_cluster.filter(|_| selected.is_empty()) {
+        return Err(
+            command_error!(InvalidArgument, "{archive} has no backup of cluster {id}")
+                .hint("see its clusters with hstore-server backup list"),
+        );
+    }
+    if !output.is_json() {
+        for catalog in &selected {
+            output::eprint_line(describe(archive, catalog));
+        }
+    }
+    if !selected.is_empty() {
+        if !args.dry_run {
+            confirm(args)?;
+        }
+        let clusters: Vec<_> = selected.iter().map(|it| it.cluster()).collect();
+        archive.check_stopped(&clusters).await?;
+    }
+    for catalog in selected.iter().filter(|_| !args.dry_run) {
+        archive.prune(catalog).await?;
+    }
+    let bytes: u64 = selected.iter().map(|it| it.bytes()).sum();
+    if output.is_json() {
+        let clusters = selected.iter().map(|it| it.cluster().to_string());
+        output::print_line(json!({
+            "result": if args.dry_run { "dry_run" } else { "pruned" },
+            "source": archive.to_string(),
+            "clusters": clusters.collect::<Value>(),
+            "bytes": bytes,
+        }));
+    } else if selected.is_empty() {
+        output::print_line(format_args!(
+            "{archive} has no backup of a replaced cluster"
+        ));
+    } else {
+        let verb = if args.dry_run {
+            "would delete"
+        } else {
+            "deleted"
+        };
+        output::print_line(format_args!(
+            "{verb} {} from {archive}",
+            output::bytes(bytes)
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+fn describe(archive: &Archive, catalog: &Catalog) -> String {
+    let (cluster, ranges) = (catalog.cluster(), catalog.ranges());
+    let contents = match ranges.first().zip(ranges.last()) {
+        Some((oldest, newest)) => format!(
+            "revisions {} to {}, until {}",
+            oldest.first.revision,
+            newest.last.revision,
+            timestamp::format(newest.last.time_us)
+        ),
+        None => "nothing that can be restored".to_owned(),
+    };
+    let successor = match archive.successor_of(catalog) {
+        Some(successor) => format!("replaced by {successor}"),
+        None => "it has no successor here, so this may be the only copy of its data".to_owned(),
+    };
+    format!("cluster {cluster}: {contents}; {successor}")
+}
+
+fn confirm(args: &Prune) -> Result<(), CommandError> {
+    if args.yes {
+        return Ok(());
+    }
+    if !prompt::is_interactive() {
+        return Err(
+            command_error!(InvalidArgument, "deleting a backup requires confirmation")
+                .hint("check the list with --dry-run, then pass --yes"),
+        );
+    }
+    if prompt::confirm("Delete these backups? No point in them can be restored afterward.") {
+        return Ok(());
+    }
+    Err(command_error!(InvalidArgument, "nothing was deleted").exit(Exit::Failure))
+}
