@@ -1,10 +1,12 @@
 //! Reads when revisions were made, and by whom.
 
 use hstore_core::error::ErrorCode;
+use hstore_core::id::Revision;
 use hstore_core::stamp::Stamp;
 use hstore_proto::hstore::v1::revisions_client::RevisionsClient;
+use hstore_proto::hstore::v1::times_client::TimesClient;
 use hstore_proto::hstore::v1::{
-    FindRevisionRequest, FindRevisionResponse, GetStampsRequest, KeyChange,
+    FindRevisionRequest, GetStampsRequest, KeyChange, SelectRevisionRequest, SelectRevisionResponse,
 };
 
 use crate::client::{Client, rpc};
@@ -41,10 +43,27 @@ impl Client {
     }
 
     /// Returns the revision that was current at a time.
-    pub async fn find_revision(
+    pub async fn find_revision(&self, request: FindRevisionRequest) -> Result<Revision, Error> {
+        let response = rpc!(self, Kind::Read, RevisionsClient::find_revision(request))?;
+        Ok(Revision(response.revision))
+    }
+
+    /// Like [`Client::find_revision`], with the revision's time unless the node is too old for that.
+    #[doc(hidden)]
+    pub async fn select_revision(
         &self,
-        request: FindRevisionRequest,
-    ) -> Result<FindRevisionResponse, Error> {
-        rpc!(self, Kind::Read, RevisionsClient::find_revision(request))
+        request: SelectRevisionRequest,
+    ) -> Result<SelectRevisionResponse, Error> {
+        match rpc!(self, Kind::Read, TimesClient::select_revision(request)) {
+            Err(error) if error.code() == ErrorCode::Unsupported => {
+                let Revision(revision) =
+                    self.find_revision(request.time.unwrap_or_default()).await?;
+                Ok(SelectRevisionResponse {
+                    revision,
+                    time_ms: 0,
+                })
+            }
+            result => result,
+        }
     }
 }

@@ -24,6 +24,7 @@ use hstore_proto::hstore::v1::revisions_server::RevisionsServer;
 use hstore_proto::hstore::v1::scrub_server::ScrubServer;
 use hstore_proto::hstore::v1::settings_server::SettingsServer;
 use hstore_proto::hstore::v1::standby_server::StandbyServer;
+use hstore_proto::hstore::v1::times_server::TimesServer;
 use hstore_proto::hstore::v1::trust_server::TrustServer;
 use hstore_proto::hstore::v1::upgrade_server::UpgradeServer;
 use hstore_proto::v3electionpb::election_server::ElectionServer as EtcdElectionServer;
@@ -186,6 +187,7 @@ impl Services {
                 RevisionsServer::new(RevisionsService { node: node() }),
                 large
             ),
+            entry!(TimesServer::new(RevisionsService { node: node() }), large),
             entry!(functions, large),
             entry!(election, large),
             entry!(lock, limits.key_bytes_max + LOCK_OVERHEAD_BYTES),

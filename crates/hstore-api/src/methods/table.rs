@@ -102,6 +102,7 @@ pub(crate) static METHODS: &[Method] = &numbered([
     // The handler also requires the member's own peer connection.
     row(Root,       Process,    Both,   All,     Updates,  Free,     Paced,    Change,  "/hstore.v1.Standby/FollowCluster"),
     row(User,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Standby/GetStandby"),
+    row(User,       Data,       Client, Current, Unary,    Request,  Small,    Denials, "/hstore.v1.Times/SelectRevision"),
     row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Trust/ChangeTrust"),
     row(Root,       Security,   Client, All,     Unary,    Request,  Small,    Change,  "/hstore.v1.Trust/CreateToken"),
     row(Root,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, "/hstore.v1.Trust/GetTrust"),

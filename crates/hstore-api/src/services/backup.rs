@@ -27,7 +27,6 @@ implement!(
                 error: status.error,
                 gap: status.gap,
                 warnings: status.warnings,
-                predecessors: status.predecessors,
             }))
         }
     }

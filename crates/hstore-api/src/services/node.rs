@@ -56,6 +56,10 @@ implement!(
             response.problems.extend(progress_problems(&self.node));
             let clock_problems = crate::clock::problems(&self.node).await;
             response.problems.extend(clock_problems);
+            for cluster in self.node.archive_status().unwrap_or_default().predecessors {
+                let topic = hstore_doctor::reported::PREDECESSOR;
+                response.problems.push(format!("{topic}{cluster:016x}"));
+            }
             response
                 .problems
                 .extend(self.stats_history.limits.problems());

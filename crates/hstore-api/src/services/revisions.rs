@@ -1,12 +1,14 @@
-//! hstore's Revisions service: the times and authors of revisions.
+//! hstore's Revisions and Times services: the times and authors of revisions.
 
 use hstore_core::clock_history::TimeQuery;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_node::{Node, TimeRefusal};
 use hstore_proto::hstore::v1::revisions_server::Revisions;
+use hstore_proto::hstore::v1::times_server::Times;
 use hstore_proto::hstore::v1::{
-    FindRevisionRequest, FindRevisionResponse, GetStampsRequest, GetStampsResponse, Stamp,
+    FindRevisionRequest, FindRevisionResponse, GetStampsRequest, GetStampsResponse,
+    SelectRevisionRequest, SelectRevisionResponse, Stamp,
 };
 use hstore_proto::status::{self, failure};
 use hstore_term::timestamp::format_millis;
@@ -66,43 +68,70 @@ implement!(
             request: Request<FindRevisionRequest>,
         ) -> RpcResult<FindRevisionResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let request = request.into_inner();
-            let ready = if request.serializable {
-                self.node.recovered(call.deadline).await
-            } else {
-                self.node.caught_up(call.deadline).await
-            };
-            ready.map_err(node_error)?;
-            let now = self.node.cluster_time();
-            let time_ms = match (request.is_age, now.is_known) {
-                (true, true) => now.now_ms().saturating_sub(request.time_ms),
-                (true, false) => return Err(no_agreed_time()),
-                (false, _) => request.time_ms,
-            };
-            // The error for a future time names the oldest one too.
-            let is_future = time_ms > now.now_ms() + CLOCK_OFFSET_MAX_MS;
-            let query = TimeQuery {
-                time_ms: if is_future { 0 } else { time_ms },
-                is_age: request.is_age,
-            };
-            let found = self.node.revision_at(
-                &call.principal,
-                query,
-                request.for_compaction,
-                call.deadline,
-            );
-            match found.await.map_err(node_error)? {
-                Err(TimeRefusal::NoTimes) => Err(explain(TimeRefusal::NoTimes, time_ms)),
-                found if is_future => Err(future_time(time_ms, now.now_ms(), found.err())),
-                Ok(found) => Ok(Response::new(FindRevisionResponse {
-                    revision: found.revision.0,
-                    time_ms: found.time_ms,
-                })),
-                Err(refusal) => Err(explain(refusal, time_ms)),
-            }
+            let SelectRevisionResponse { revision, .. } =
+                self.select(&call, request.into_inner(), false).await?;
+            Ok(Response::new(FindRevisionResponse { revision }))
         }
     }
 );
+
+implement!(
+    #[service]
+    impl Times for RevisionsService {
+        async fn select_revision(
+            &self,
+            request: Request<SelectRevisionRequest>,
+        ) -> RpcResult<SelectRevisionResponse> {
+            let call = CallContext::new(&request, &self.node)?;
+            let SelectRevisionRequest {
+                time,
+                for_compaction,
+            } = request.into_inner();
+            let selected = self.select(&call, time.unwrap_or_default(), for_compaction);
+            Ok(Response::new(selected.await?))
+        }
+    }
+);
+
+impl RevisionsService {
+    async fn select(
+        &self,
+        call: &CallContext,
+        request: FindRevisionRequest,
+        for_compaction: bool,
+    ) -> Result<SelectRevisionResponse, Status> {
+        let ready = if request.serializable {
+            self.node.recovered(call.deadline).await
+        } else {
+            self.node.caught_up(call.deadline).await
+        };
+        ready.map_err(node_error)?;
+        let now = self.node.cluster_time();
+        let time_ms = match (request.is_age, now.is_known) {
+            (true, true) => now.now_ms().saturating_sub(request.time_ms),
+            (true, false) => return Err(no_agreed_time()),
+            (false, _) => request.time_ms,
+        };
+        // The error for a future time names the oldest one too.
+        let is_future = time_ms > now.now_ms() + CLOCK_OFFSET_MAX_MS;
+        let query = TimeQuery {
+            time_ms: if is_future { 0 } else { time_ms },
+            is_age: request.is_age,
+        };
+        let found = self
+            .node
+            .revision_at(&call.principal, query, for_compaction, call.deadline);
+        match found.await.map_err(node_error)? {
+            Err(TimeRefusal::NoTimes) => Err(explain(TimeRefusal::NoTimes, time_ms)),
+            found if is_future => Err(future_time(time_ms, now.now_ms(), found.err())),
+            Ok(found) => Ok(SelectRevisionResponse {
+                revision: found.revision.0,
+                time_ms: found.time_ms,
+            }),
+            Err(refusal) => Err(explain(refusal, time_ms)),
+        }
+    }
+}
 
 fn refuse(code: ErrorCode, message: String) -> Status {
     with_remedy(code, status::text(code), message)

@@ -1,6 +1,6 @@
 //! Converts the times in arguments to revisions, and prints each choice.
 
-use hstore_client::v1::FindRevisionRequest;
+use hstore_client::v1::{FindRevisionRequest, SelectRevisionRequest};
 use hstore_client::{ErrorCode, Read, Revision};
 use hstore_term::timestamp::format_millis;
 
@@ -11,14 +11,14 @@ use crate::render;
 
 /// Returns the revision that was current at `past`.
 pub(super) async fn revision(context: &Context, past: Past) -> Result<Revision, Failure> {
-    find(context, past, FindRevisionRequest::default()).await
+    find(context, past, SelectRevisionRequest::default()).await
 }
 
 /// Like [`revision`], but the cluster's running time must confirm the age of the result.
 pub(super) async fn to_compact(context: &Context, past: Past) -> Result<Revision, Failure> {
-    let request = FindRevisionRequest {
+    let request = SelectRevisionRequest {
         for_compaction: true,
-        ..FindRevisionRequest::default()
+        time: None,
     };
     find(context, past, request).await
 }
@@ -38,9 +38,13 @@ pub(super) async fn read_options(
     context: &Context,
     Consistency { rev, serializable }: Consistency,
 ) -> Result<Read, Failure> {
-    let request = FindRevisionRequest {
+    let time = Some(FindRevisionRequest {
         serializable,
         ..FindRevisionRequest::default()
+    });
+    let request = SelectRevisionRequest {
+        time,
+        for_compaction: false,
     };
     Ok(Read {
         revision: find(context, rev.unwrap_or(Past::Revision(0)), request).await?,
@@ -52,14 +56,15 @@ pub(super) async fn read_options(
 async fn find(
     context: &Context,
     past: Past,
-    mut request: FindRevisionRequest,
+    mut request: SelectRevisionRequest,
 ) -> Result<Revision, Failure> {
-    (request.time_ms, request.is_age) = match past {
+    let time = request.time.get_or_insert_default();
+    (time.time_ms, time.is_age) = match past {
         Past::Revision(revision) => return Ok(Revision(revision)),
         Past::Time(time_ms) => (time_ms, false),
         Past::Age(age_ms) => (age_ms, true),
     };
-    let found = match context.client.find_revision(request).await {
+    let found = match context.client.select_revision(request).await {
         Err(error) if error.code() == ErrorCode::Unsupported => {
             let message = "this cluster records no times; pass a revision, or upgrade every member";
             return Err(Failure::with_code(error.code(), message));
@@ -70,7 +75,7 @@ async fn find(
         0 => String::new(),
         time_ms => format!(", written at {}", format_millis(time_ms)),
     };
-    let selects = if request.for_compaction {
+    let selects = if request.for_compaction && found.time_ms > 0 {
         "that time and the cluster's running time select"
     } else {
         "that time selects"

@@ -1,5 +1,8 @@
 //! Checks that the continuous backup is current, and would stay so after a leader change.
 
+use std::collections::BTreeSet;
+
+use super::reported::PREDECESSOR;
 use crate::Severity::{Note, Problem};
 use crate::text;
 use crate::{Code, Facts, Finding};
@@ -28,14 +31,19 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let help = "run `hstore-server backup list` to see what can be restored";
         findings.push(Note.finding(Code::BackupGap, &[], message, help));
     }
-    for cluster in &backup.predecessors {
+    let statuses = facts.nodes.iter().filter_map(|node| node.status.as_ref());
+    let problems = statuses.flat_map(|status| &status.problems);
+    let predecessors: BTreeSet<_> = problems
+        .filter_map(|it| it.strip_prefix(PREDECESSOR))
+        .collect();
+    for cluster in predecessors {
         let message = format!(
-            "{target} still holds the backup of cluster {cluster:016x}, from which this one was \
+            "{target} still holds the backup of cluster {cluster}, from which this one was \
              recovered or restored; backup-retention does not apply to it"
         );
         let help = format!(
             "if that cluster is gone for good, and its backup is no longer needed, run \
-             `hstore-server backup prune --source-cluster {cluster:016x}{}`",
+             `hstore-server backup prune --source-cluster {cluster}{}`",
             facts.cluster_flag()
         );
         findings.push(Note.finding(Code::BackupPredecessor, &[], message, help));

@@ -7,6 +7,9 @@ use crate::{Code, Facts, Finding};
 pub const ELECTIONS: &str = "repeated elections";
 /// The topic of users whose last credentials expire.
 pub const CREDENTIALS: &str = "expiring credentials";
+/// Precedes the ID of a stopped ancestor whose backup is kept.
+#[doc(hidden)]
+pub const PREDECESSOR: &str = "backup of a predecessor: cluster ";
 
 const TOPICS: [(&str, Code, &str); 2] = [
     (
