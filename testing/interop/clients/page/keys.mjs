@@ -324,7 +324,7 @@ export async function checkKeys(helpers) {
     await click(page, "Save");
     await shows(page, "#notice", "Saved");
     await click(page, "History");
-    for (const author of [/· \d{4}-\d\d-\d\d [\d:]{8} by kim/, "by admin"]) await shows(page, "#past", author);
+    for (const author of [/· \d{4}-\d\d-\d\d [\d:]{8}\.\d{3} UTC\S* by kim/, "by admin"]) await shows(page, "#past", author);
     await page.screenshot({ path: `${OUT}/authors.png`, fullPage: true });
     truth("the list is beside the key", await page.locator("#tree").isHidden());
     await page.getByRole("link", { name: "Back to the list" }).click();
