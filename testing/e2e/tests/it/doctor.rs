@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::harness::{
     Disk, Node, STRACE, World, assert_contains, await_leader, http, noise, parse_json, poll, probe,
-    require, server_binary, wait_for,
+    require, server_binary, until, wait_for,
 };
 
 /// Maximum time from a fault until `doctor` reports it.
@@ -360,7 +360,7 @@ fn repeated_leader_changes_are_reported() {
     let nodes = world.cluster(2, "");
     let findings = || run_doctor(&world, &[&nodes[0]], &[]).findings("elections");
     assert_eq!(findings(), []);
-    for change in 1..=5 {
+    let transfer = |change: usize| {
         let body = format!(r#"{{"targetID":{}}}"#, nodes[change % 2].record().node_id);
         wait_for("the leader moves", || {
             http(
@@ -370,6 +370,14 @@ fn repeated_leader_changes_are_reported() {
             )
             .0 == 200
         });
-    }
-    assert_contains(&findings()[0].1, "5 leader changes");
+    };
+    (1..=4).for_each(transfer);
+    assert_eq!(findings(), []);
+    // A node sees only the newest leader, so it can miss one that is replaced at once.
+    let changes = std::cell::Cell::new(5);
+    let finding = until("the changes are reported", || {
+        transfer(changes.replace(changes.get() + 1));
+        findings().pop()
+    });
+    assert_contains(&finding.1, "5 leader changes");
 }
