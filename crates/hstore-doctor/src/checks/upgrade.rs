@@ -20,7 +20,11 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 #[doc(hidden)]
 pub fn describe_window(status: &UpgradeStatus) -> String {
     let Some(remaining) = status.remaining_ms.map(format_remaining) else {
-        return "is held open by the setting rollback-window".to_owned();
+        let held = "is held open by the setting rollback-window";
+        return match status.outdated_members.join(", ") {
+            names if names.is_empty() => held.to_owned(),
+            names => format!("{held}; not yet upgraded: {names}"),
+        };
     };
     if !status.outdated_members.is_empty() {
         let names = status.outdated_members.join(", ");
@@ -55,4 +59,6 @@ fn description_names_what_the_window_waits_for() {
     assert!(describe_window(&status).ends_with("no response from n2"));
     status.outdated_members.push("n3".to_owned());
     assert!(describe_window(&status).ends_with("after the upgrade of n3"));
+    status.remaining_ms = None;
+    assert!(describe_window(&status).ends_with("not yet upgraded: n3"));
 }
