@@ -2,6 +2,7 @@
 //! greeting to the proxy and its control socket.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::Arc;
@@ -19,11 +20,22 @@ use super::slow_disk::{DiskMode, SyncThrottle, ThrottledDisk};
 
 const JOIN_FLAG: &str = "--join";
 
-/// Opens the peer connections of the node with this number, and identifies it to the demo's proxy.
+/// Returns the dialer of a node's peer connections. It identifies the node to the demo's proxy by
+/// the `source` address if there is one, and otherwise by its `number`.
 #[doc(hidden)]
-pub struct PeerDialer(pub u8);
+pub fn peer_dialer(number: u8, source: Option<IpAddr>) -> Arc<dyn Dial> {
+    match source {
+        Some(_) => Arc::new(Tcp {
+            source,
+            ..Tcp::default()
+        }),
+        None => Arc::new(GreetingDialer(number)),
+    }
+}
 
-impl Dial for PeerDialer {
+struct GreetingDialer(u8);
+
+impl Dial for GreetingDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
         let (connecting, greeting) = (Tcp::default().dial(address), hstore_links::greeting(self.0));
         Box::pin(async move {
@@ -83,4 +95,21 @@ pub fn reexec() -> CommandError {
         Err(error) => error,
     };
     command_error!(Internal, "the node stopped but failed to restart: {error}")
+}
+
+#[tokio::test]
+async fn dialer_greets_only_without_a_source_address() {
+    use tokio::io::AsyncReadExt as _;
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let greeting = hstore_links::greeting(7);
+    for (source, expected) in [(None, &greeting[..]), (Some(address.ip()), &[])] {
+        let wire = peer_dialer(7, source).dial(&address.to_string()).await;
+        drop(wire.unwrap());
+        let (mut socket, _) = listener.accept().await.unwrap();
+        let mut received = Vec::new();
+        socket.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, expected);
+    }
 }

@@ -1,6 +1,7 @@
 //! Arguments of `demo` and its child processes.
 
 use std::io::IsTerminal as _;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -8,7 +9,7 @@ use clap::Args;
 use super::flags::Flags;
 
 pub(super) const AFTER_HELP: &str = "\
-Each node is a real process with its own loopback address and a temporary data directory,
+Each node is a real process with its own loopback ports and a temporary data directory,
 isolated from the other nodes on this machine.
 Stories: lose-the-leader, split-the-cluster, lose-the-majority, slow-disk.";
 
@@ -67,6 +68,9 @@ pub(crate) struct DemoNode {
     /// The node's number in the demo.
     #[arg(long, default_value_t = 0)]
     pub(crate) number: u8,
+    /// Deprecated: identify the node by this source address instead of its number.
+    #[arg(long = "speak-from", value_name = "IP")]
+    pub(crate) source_ip: Option<IpAddr>,
     #[command(flatten)]
     pub(crate) flags: Flags,
 }

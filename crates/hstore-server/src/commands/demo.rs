@@ -1,7 +1,5 @@
 //! `demo`, and the hidden subcommands that run its child processes.
 
-use std::sync::Arc;
-
 use hstore_demo::DemoOptions;
 use hstore_runtime::data_dir::StartMode;
 use hstore_term::{CommandError, Exit, sink};
@@ -38,7 +36,7 @@ pub(super) async fn run_node(node: DemoNode) -> Result<Exit, CommandError> {
         shell: false,
         progress: Progress::Json,
         disk: hstore_demo::node::attach()?,
-        peer_dialer: Some(Arc::new(hstore_demo::node::PeerDialer(node.number))),
+        peer_dialer: Some(hstore_demo::node::peer_dialer(node.number, node.source_ip)),
     };
     match serve::run(options).await? {
         ServeOutcome::Stopped => Ok(Exit::Ok),
