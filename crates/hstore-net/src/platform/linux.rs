@@ -129,10 +129,12 @@ fn field<T: std::str::FromStr>(stat: &[u8], number: usize) -> Option<T> {
 }
 
 fn parse_process(stat: &[u8]) -> Option<Process> {
+    // The state is that of the main thread. Any other thread keeps the locks and the ports.
+    let threads: u32 = field(stat, 20)?;
     Some(Process {
         state: match field(stat, 3)? {
             'T' | 't' => State::Stopped,
-            'Z' | 'X' => State::Exited,
+            'Z' | 'X' if threads <= 1 => State::Exited,
             _ => State::Running,
         },
         parent: field(stat, 4)?,
@@ -160,6 +162,14 @@ fn parse_bytes(text: &str, label: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn process_has_exited_only_with_its_last_thread() {
+        for (threads, expected) in [(3, State::Running), (1, State::Exited)] {
+            let stat = format!("7 (a) Z 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 500 0 0");
+            assert_eq!(parse_process(stat.as_bytes()).unwrap().state, expected);
+        }
+    }
 
     #[test]
     fn parses_command_name_with_parentheses() {
