@@ -1,7 +1,7 @@
 # Images with static binaries, BusyBox and CA certificates; see docs/guide/deploy.md.
 #
 #   docker build --tag hstore:local .
-#   docker build --tag etcd:0.5.0 --target etcd .
+#   docker build --tag etcd:0.6.0 --target etcd .
 #
 # The targets `tools` and `etcd-tools` add Debian's etcdctl and etcdutl to these.
 

@@ -1,4 +1,4 @@
 apiVersion: v2
 name: hstore
 description: A distributed key-value store compatible with etcd, with TLS and authentication
-version: 0.5.0
+version: 0.6.0
