@@ -19,6 +19,7 @@
     reason = "`impl Args` accepts borrowed and owned strings"
 )]
 
+mod access;
 mod audit;
 mod auth;
 mod backup;
@@ -75,12 +76,14 @@ mod overload;
 mod ownership;
 mod parse_errors;
 mod patroni;
+mod plaintext;
 mod point_in_time;
 mod power;
 mod proxies;
 mod quota;
 mod ranges;
 mod real_input;
+mod recorded_settings;
 mod recovery;
 mod reference;
 mod released;

@@ -1,0 +1,1 @@
+//! A restart keeps the recorded settings that protect a node.
