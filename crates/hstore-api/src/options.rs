@@ -27,6 +27,8 @@ pub struct ApiConfig {
     /// While set, the node is not ready, and the client port serves only diagnostics and methods
     /// that need no credentials.
     pub forming: Arc<AtomicBool>,
+    /// The peer addresses of the nodes that agreed to found the cluster, while it waits for them.
+    pub initial_peers: Arc<[String]>,
     /// The seeds that belong to another cluster, as reported by `Discovery.Probe`.
     pub foreign_seeds: Arc<Mutex<Vec<String>>>,
     /// The HTTP/2 ping settings.

@@ -87,7 +87,9 @@ pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
 #[doc(hidden)]
 pub use raft::{FOLLOWER_COMMIT, entry_times, is_vote_outdated};
-pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
+pub use raft::{
+    Replay, ReplayError, ReplayTarget, encoded_proposals, remove_keys, without_signing_keys,
+};
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, ScrubStatus};
 #[doc(hidden)]

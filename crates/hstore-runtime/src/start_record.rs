@@ -66,6 +66,9 @@ pub struct StartRecord {
     /// Whether the cluster has yet to reach the size of `--bootstrap-expect`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forming: bool,
+    /// While `forming` is set, the peer addresses of the nodes that agreed to found the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_peers: Vec<String>,
     /// Whether the node was started in the background.
     #[serde(default)]
     pub detached: bool,

@@ -1,6 +1,6 @@
 //! Decides what the remote end of a connection may do, from its verified certificate.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use hstore_core::auth::Proof;
@@ -45,6 +45,18 @@ pub struct Caller {
     /// Whether it has no access while authentication is disabled, unless it is a peer.
     #[doc(hidden)]
     pub requires_auth: bool,
+    /// Set if the caller may manage the node only as the user who runs it, or as root, while
+    /// authentication is disabled.
+    pub owner_check: Option<SocketPair>,
+}
+
+/// The two ends of a TCP connection.
+#[derive(Clone, Copy, Debug)]
+pub struct SocketPair {
+    /// This node's end.
+    pub local: SocketAddr,
+    /// The caller's end.
+    pub remote: SocketAddr,
 }
 
 /// The result of a TLS handshake, kept to check it against later configurations.
@@ -55,6 +67,8 @@ pub(crate) struct Handshake {
     pub(crate) time: UnixTime,
     /// Whether the cluster's CA was in use, whose node certificates name a member.
     pub(crate) is_managed: bool,
+    /// Whether the certificate can belong only to a node, and not to a user.
+    pub(crate) proves_node: bool,
     /// The ID of the credential, if the certificate is one that the cluster lists.
     pub(crate) credential: Option<u64>,
     /// The reason that the certificate could not be checked against the revocation list.
@@ -67,6 +81,18 @@ impl Caller {
     /// Returns whether the connection is encrypted.
     pub fn is_tls(&self) -> bool {
         self.handshake.is_some()
+    }
+
+    /// Returns whether the caller presented a verified certificate.
+    pub fn has_certificate(&self) -> bool {
+        self.handshake
+            .as_ref()
+            .is_some_and(|it| !it.chain.is_empty())
+    }
+
+    /// Returns whether the caller has a certificate that an administrator gave only to nodes.
+    pub fn has_node_certificate(&self) -> bool {
+        self.access == Access::Peer && self.handshake.as_ref().is_some_and(|it| it.proves_node)
     }
 
     /// Returns the kind of the certificate behind [`Access::User`].
@@ -152,6 +178,10 @@ pub(crate) enum NotAllowed {
 }
 
 impl CertificateRule {
+    pub(crate) fn restricts_names(&self) -> bool {
+        !self.common_names.is_empty() || !self.hosts.is_empty()
+    }
+
     pub(crate) fn access(&self, leaf: &CertificateDer<'_>) -> Result<Access, NotAllowed> {
         let fields = Fields::parse(leaf).ok_or(NotAllowed::Malformed)?;
         let name = fields.common_name.unwrap_or_default();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hstore_net::clock::time_provider;
+use hstore_net::x509::Verifier;
 use hstore_proto::hstore::v1::CertificateInfo;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
@@ -37,6 +38,8 @@ pub(crate) struct PortConfig {
     /// For connections to this port of other nodes. `None` means plaintext.
     pub(crate) dialer: Option<Arc<ClientConfig>>,
     pub(crate) rejects_plaintext: bool,
+    /// The operator's CAs for this port.
+    pub(crate) trusted_ca: Option<Arc<Verifier>>,
 }
 
 /// How a port accepts TLS connections.

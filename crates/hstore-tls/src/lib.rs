@@ -29,7 +29,7 @@ mod trust;
 mod validity;
 
 pub use authority::Issued;
-pub use caller::{Access, Caller, member_name};
+pub use caller::{Access, Caller, SocketPair, member_name};
 pub use config::Protocol;
 pub use error::{SecurityError, TrustError};
 pub use hstore_proto::hstore::v1::{CertificateInfo, TlsMode, TokenInfo};

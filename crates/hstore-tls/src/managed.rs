@@ -63,6 +63,7 @@ pub(crate) fn config(
         }),
         dialer: (mode >= TlsMode::Prefer).then(|| Arc::clone(&dialer)),
         rejects_plaintext: mode >= required_from,
+        trusted_ca: None,
     };
     let anonymous = match mode {
         TlsMode::Required => Access::Anonymous,

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
@@ -77,6 +77,8 @@ pub struct Security {
     /// Whether clients are refused while authentication is disabled.
     #[doc(hidden)]
     pub requires_auth: bool,
+    /// Whether callers without a certificate get a [`Caller::owner_check`].
+    pub checks_owner: bool,
 }
 
 impl Security {
@@ -256,6 +258,7 @@ impl Security {
                     handshake,
                     jwt_key,
                     requires_auth: self.requires_auth,
+                    owner_check: None,
                 },
             ));
         }
@@ -274,9 +277,11 @@ impl Security {
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let time = hstore_net::clock::certificate_time();
         let mut handshake = Handshake {
             chain: chain.to_vec(),
-            time: hstore_net::clock::certificate_time(),
+            time,
+            proves_node: port == Port::Peer && config.proves_node(chain, time),
             is_managed: config.trust.is_some(),
             credential: chain.first().and_then(credential_id),
             revocation_error: self.revocation_error(port),
@@ -312,6 +317,7 @@ impl Security {
                 handshake,
                 jwt_key,
                 requires_auth: self.requires_auth,
+                owner_check: None,
             },
         ))
     }
@@ -399,6 +405,20 @@ impl Config {
             (Port::Client | Port::PlainClient, _) => Access::Open,
             (Port::Peer, false) => Access::Peer,
         }
+    }
+
+    /// Returns whether a `chain` that makes its holder a peer cannot be that of a user.
+    fn proves_node(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
+        let Some((leaf, rest)) = chain.split_first() else {
+            return false;
+        };
+        let server = self.peer.server.as_ref();
+        if server.is_some_and(|server| server.with_certificate.restricts_names()) {
+            return true;
+        }
+        // This ignores the client port's revocation list, or revoking a user would make it a node.
+        let users = self.client.trusted_ca.as_ref();
+        users.is_none_or(|users| users.verify_client(leaf, rest, time).is_err())
     }
 
     /// Returns the access that an established connection would get now.

@@ -185,6 +185,7 @@ impl PortFiles {
             hosts: self.allowed_hosts.clone(),
             checks_address: self.checks_address,
         };
+        let trusted_ca = self.trusted_ca.as_ref().map(|_path| Arc::clone(&roots));
         let servers = Checked {
             inner: roots,
             list: Arc::clone(list),
@@ -199,6 +200,7 @@ impl PortFiles {
             }),
             dialer: Some(protocol.client(Arc::new(servers), Some(outgoing))?),
             rejects_plaintext: true,
+            trusted_ca,
         })
     }
 }

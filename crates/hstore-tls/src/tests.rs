@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use hstore_core::auth::Auth;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_net::tls::{NODE_NAME, Tls};
 use rcgen::{
@@ -164,7 +165,7 @@ async fn rotation_accepts_the_previous_ca_until_it_finishes() {
             .await
             .is_err()
     );
-    assert!(new.check_token(&token.secret()).is_err());
+    assert!(new.check_token(&token.secret(), &Auth::default()).is_err());
 }
 
 #[tokio::test]
@@ -208,22 +209,24 @@ fn tokens_round_trip_expire_and_can_be_revoked() {
     for length in 0..text.len() {
         assert!(text[..length].parse::<JoinToken>().is_err(), "{length}");
     }
-    trust.check_token(&token.secret()).unwrap();
+    trust
+        .check_token(&token.secret(), &Auth::default())
+        .unwrap();
     let json = String::from_utf8(trust.encode().into()).unwrap();
     let expired = json.replace(&info.expires_s.to_string(), "1");
     let expired = Trust::decode(expired.as_bytes())
         .unwrap()
-        .check_token(&token.secret());
+        .check_token(&token.secret(), &Auth::default());
     assert!(matches!(expired, Err(TrustError::TokenExpired)));
     let newer = Trust::decode(json.replace("\"format\":1", "\"format\":2").as_bytes());
     assert!(matches!(newer, Err(TrustError::TooNew(2))));
     trust.revoke_token(&info.id).unwrap();
     assert!(matches!(
-        trust.check_token(&token.secret()),
+        trust.check_token(&token.secret(), &Auth::default()),
         Err(TrustError::TokenUnknown)
     ));
     assert!(matches!(
-        trust.check_token(b""),
+        trust.check_token(b"", &Auth::default()),
         Err(TrustError::TokenMissing)
     ));
 }

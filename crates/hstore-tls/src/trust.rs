@@ -6,13 +6,14 @@
 //! - During a rotation, every new certificate verifies under the previous CA as well as the current
 //!   one. Nodes and clients can therefore switch in any order.
 //! - Only the hash of a token's secret is stored.
+//! - A token is valid only while its creator is an administrator.
 //! - A field that an earlier release lacks is omitted while it has its default value.
 
 use std::ops::Not;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hstore_core::auth::Credential;
+use hstore_core::auth::{Auth, Credential, ROOT_ROLE, ROOT_USER, User};
 use hstore_proto::hstore::v1::{TlsMode, TokenInfo};
 use serde::{Deserialize, Serialize};
 
@@ -339,6 +340,11 @@ impl Trust {
         token.map_or("", |token| &token.created_by)
     }
 
+    /// Revokes the tokens whose creator is no longer an administrator in `auth`.
+    pub fn revoke_orphaned_tokens(&mut self, auth: &Auth) {
+        self.tokens.retain(|token| !token.is_orphaned(auth));
+    }
+
     /// Revokes the token with this ID.
     pub fn revoke_token(&mut self, id: &str) -> Result<(), TrustError> {
         let index = self.tokens.iter().position(|token| token.info().id == id);
@@ -347,7 +353,7 @@ impl Trust {
     }
 
     /// Checks the secret that a joining node presents.
-    pub fn check_token(&self, secret: &[u8]) -> Result<(), TrustError> {
+    pub fn check_token(&self, secret: &[u8], auth: &Auth) -> Result<(), TrustError> {
         if secret.is_empty() {
             return Err(TrustError::TokenMissing);
         }
@@ -355,6 +361,7 @@ impl Trust {
         let hash = hex(&sha256(secret));
         match self.tokens.iter().find(|token| token.hash == hash) {
             None => Err(TrustError::TokenUnknown),
+            Some(token) if token.is_orphaned(auth) => Err(TrustError::TokenUnknown),
             Some(token) if token.expires_s <= now_s() => Err(TrustError::TokenExpired),
             Some(_valid) => Ok(()),
         }
@@ -362,6 +369,13 @@ impl Trust {
 }
 
 impl StoredToken {
+    /// A token without a creator, or one of root, belongs to the cluster itself.
+    fn is_orphaned(&self, auth: &Auth) -> bool {
+        let creator = self.created_by.as_str();
+        let is_administrator = |user: &User| user.roles().any(|role| role == ROOT_ROLE);
+        !["", ROOT_USER].contains(&creator) && !auth.user(creator).is_some_and(is_administrator)
+    }
+
     fn info(&self) -> TokenInfo {
         TokenInfo {
             id: id_of(&self.hash),

@@ -36,7 +36,7 @@ use crate::pipeline::admit::budget::{
     BodySource, BoundedBody, BufferedBody, MESSAGE_OVERHEAD_BYTES, MessageBody, MessageLimits,
     Reservation, StreamBuffer,
 };
-use crate::pipeline::admit::cluster_id;
+use crate::pipeline::admit::{cluster_id, owner};
 use crate::pipeline::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};
 use crate::pipeline::authorize::{Verdict, access_lost, check, check_method, recheck};
 use crate::pipeline::call::{Connection, ServiceFuture};
@@ -343,20 +343,28 @@ impl Dispatcher {
         };
         let audit = self.auditor().begin(method, request.headers());
         let started = match verdict {
-            Verdict::Allow => {
+            Verdict::Allow if !self.checks_owner(method) => {
                 let accepted = self.accept(method.access, request.headers());
                 self.dispatch(accepted, method, request, audit.request_slot())
             }
-            Verdict::Defer(_) => {
-                self.dispatch_deferred(method, request, verdict, audit.request_slot())
-            }
+            _ => self.dispatch_deferred(method, request, verdict, audit.request_slot()),
         };
         let inner =
             started.unwrap_or_else(|error| Box::pin(std::future::ready(Ok(error.into_http()))));
         ResponseFuture::new(instrument(trace_mode, inner), call, audit)
     }
 
-    /// Dispatches an RPC once the node has caught up and authorized it.
+    /// Returns whether a call may need the node's owner. The peer port has its own rules for a join.
+    fn checks_owner(&self, method: &Method) -> bool {
+        owner::protects(method) && self.caller().owner_check.is_some() && self.port() != Port::Peer
+    }
+
+    /// Fails if the caller may manage the node only as its owner, and is another user.
+    pub(crate) async fn require_owner(&self) -> Result<(), Status> {
+        owner::check(self.caller(), &self.node().auth()).await
+    }
+
+    /// Dispatches an RPC after the checks that may have to wait.
     fn dispatch_deferred(
         &self,
         method: &'static Method,
@@ -367,9 +375,12 @@ impl Dispatcher {
         let charge = Charge::new(self.budget(), CALL_BYTES + header_bytes(request.headers()))?;
         let dispatcher = self.clone();
         Ok(Box::pin(async move {
-            let authorized = dispatcher
+            let mut authorized = dispatcher
                 .authorize(method.access, request.headers(), verdict)
                 .await;
+            if authorized.is_ok() && dispatcher.checks_owner(method) {
+                authorized = dispatcher.require_owner().await;
+            }
             drop(charge);
             match dispatcher.dispatch(authorized, method, request, request_slot) {
                 Ok(inner) => inner.await,

@@ -131,6 +131,8 @@ impl Services {
         let cluster = ClusterServer::new(ClusterService {
             node: node(),
             security: options.security.clone(),
+            initial_peers: Arc::clone(&options.initial_peers),
+            lifecycle: Arc::clone(&context.lifecycle),
         });
         let members = EtcdClusterServer::new(EtcdClusterService {
             node: node(),

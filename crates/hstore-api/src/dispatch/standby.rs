@@ -36,7 +36,7 @@ use crate::framing::{PREFIX_BYTES, declared_len, framed};
 use crate::methods::{AccessLevel, Audit, Method};
 use crate::options::ApiConfig;
 use crate::pipeline::admit;
-use crate::pipeline::admit::cluster_id;
+use crate::pipeline::admit::{cluster_id, owner};
 use crate::pipeline::audit;
 use crate::pipeline::audit::AuditLog;
 use crate::pipeline::authorize::{Deferral, decide};
@@ -167,7 +167,10 @@ impl StoppedNode {
         admit::check(Port::Client, caller, &ApiConfig::default(), method)?;
         cluster_id::check_ids(headers, cluster, self.last_status.node)?;
         let message = read_message(body).await?;
-        let authorized = self.authorize(method.access, caller, headers).await;
+        let mut authorized = self.authorize(method.access, caller, headers).await;
+        if authorized.is_ok() && owner::protects(method) {
+            authorized = owner::check(caller, &self.auth()).await;
+        }
         if authorized.is_err() || matches!(method.audit, Audit::Change | Audit::Exit) {
             let user = audit::principal(caller, headers, cluster, &self.auth());
             self.audit_log

@@ -94,6 +94,8 @@ impl Server {
     {
         let (slot, remote) = (connection.slot(), connection.remote_address());
         let (evicted, aborted) = (slot.eviction(), slot.abort());
+        let checks_owner = self.handshaker.security.checks_owner;
+        let socket_pair = checks_owner.then(|| connection.socket_pair()).flatten();
         let (established, presented) = tokio::select! {
             // No request is in flight yet, so the connection can simply close.
             biased;
@@ -105,7 +107,10 @@ impl Server {
         if let (Err(error), Some(certificate)) = (&established, presented) {
             self.audit_handshake(remote, &certificate, error);
         }
-        let established = established?;
+        let mut established = established?;
+        if !established.caller.has_certificate() {
+            established.caller.owner_check = socket_pair;
+        }
         let (security, port) = (&self.handshaker.security, self.handshaker.port);
         let caller = established.caller.clone();
         let client = ClientId::new(&remote.to_string());

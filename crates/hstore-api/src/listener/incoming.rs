@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use hstore_runtime::{ConnectionThread, ConnectionThreads};
+use hstore_tls::SocketPair;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -211,6 +212,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
 }
 
 impl<S: 'static> Connection<S> {
+    /// Returns the two ends of a TCP connection. The mode of its file protects a Unix socket.
+    pub(super) fn socket_pair(&self) -> Option<SocketPair> {
+        let socket: &TcpStream = (&self.stream as &dyn Any).downcast_ref()?;
+        let local = socket.local_addr().ok()?;
+        let remote = self.remote;
+        Some(SocketPair { local, remote })
+    }
+
     /// Turns a pending write of `bytes` into an error if the remote end has stopped reading.
     fn check_write_timeout(
         &mut self,

@@ -38,6 +38,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::render;
+use super::trust::revoke_orphaned_tokens;
 use crate::deadline::deadlines;
 use crate::errors::{invalid_request, node_error, with_remedy};
 use crate::options::ApiConfig;
@@ -82,7 +83,27 @@ impl AuthService {
         command: AuthCommand,
     ) -> Result<ResponseHeader, Status> {
         validate::auth(&command, &self.limits).map_err(invalid_request)?;
+        let deadline = call.deadline;
+        // A join token names its creator, and must not become valid again with that name.
+        if matches!(&command, AuthCommand::GrantRole { role, .. } if &**role == ROOT_ROLE) {
+            revoke_orphaned_tokens(&self.node, deadline).await?;
+        }
+        let may_orphan_tokens = matches!(
+            command,
+            AuthCommand::UserDelete { .. }
+                | AuthCommand::RevokeRole { .. }
+                | AuthCommand::RoleDelete { .. }
+        );
         let (header, result) = propose(&self.node, call, Command::Auth(command)).await?;
+        // This node refuses them already, but a member of the previous release does not.
+        if may_orphan_tokens && let Err(error) = revoke_orphaned_tokens(&self.node, deadline).await
+        {
+            let error = error.message();
+            tracing::warn!(
+                error,
+                "cannot remove the join tokens of a former administrator"
+            );
+        }
         match result {
             Ok(Reply::Auth) => Ok(render::header(header)),
             Ok(_other) => Err(status::failure(

@@ -88,7 +88,6 @@ implement!(
                 self.check_root(&credentials)?;
                 "root role"
             } else {
-                check_token(&document.bytes, &secret)?;
                 let nonce = credentials.headers.get(metadata::ENROLL_NONCE);
                 self.use_token(call, &secret, nonce.map_or(&[], |nonce| nonce.as_bytes()))
                     .await?;
@@ -109,7 +108,8 @@ implement!(
 );
 
 impl DiscoveryService {
-    /// Uses up a single-use token. Of concurrent calls with different nonces, one succeeds.
+    /// Checks a token, and uses it up if it is for a single use. Of concurrent calls with different
+    /// nonces, one succeeds.
     async fn use_token(
         &self,
         mut call: CallContext,
@@ -119,7 +119,8 @@ impl DiscoveryService {
         call.principal = Principal::Node;
         let claim = |state: &mut State| {
             let trust = state.trust()?;
-            trust.check_token(secret).map_err(denied)?;
+            let auth = self.node.auth();
+            trust.check_token(secret, &auth).map_err(denied)?;
             let used = "the join token has already been used. Create one on any member with \
                         hstore-server token create";
             trust
@@ -156,12 +157,6 @@ impl DiscoveryService {
                       certificate instead of a token";
         status::failure(ErrorCode::InvalidArgument, detail)
     }
-}
-
-fn check_token(document: &[u8], secret: &[u8]) -> Result<(), Status> {
-    let trust = Trust::decode(document);
-    let trust = trust.map_err(|error| status::failure(error.code(), error))?;
-    trust.check_token(secret).map_err(denied)
 }
 
 fn denied(detail: impl std::fmt::Display) -> Status {

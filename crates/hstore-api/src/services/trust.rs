@@ -352,6 +352,23 @@ pub(crate) async fn record_removal(node: &Node, call: &CallContext) {
     }
 }
 
+/// Revokes the join tokens of users who are no longer administrators.
+pub(crate) async fn revoke_orphaned_tokens(node: &Node, deadline: Instant) -> Result<(), Status> {
+    if node.subscribe_trust().borrow().version == 0 {
+        return Ok(());
+    }
+    // The caller may have deleted its own user.
+    let call = CallContext {
+        deadline,
+        ..CallContext::internal()
+    };
+    let revoke = |state: &mut State| {
+        state.trust()?.revoke_orphaned_tokens(&node.auth());
+        Ok(())
+    };
+    Box::pin(update(node, &call, revoke)).await.map(drop)
+}
+
 /// A decoded trust document.
 pub(crate) struct State {
     version: u64,

@@ -3,7 +3,6 @@
 use std::io::{BufRead as _, Read as _};
 use std::path::Path;
 
-use hstore_client::v1::JoinTokenEntry;
 use hstore_client::{Access, KeyRange};
 use hstore_term::decode::Decoder;
 use hstore_term::escape::line;
@@ -47,12 +46,6 @@ async fn apply(context: &Context, file: &Path, is_dry_run: bool) -> Result<Data,
         }
     }
     let changes = accounts.plan(client).await?;
-    let deleted = changes.iter().filter_map(|change| match change {
-        AccountChange::DeleteUser(name) => Some(name.as_str()),
-        _ => None,
-    });
-    // The caller may delete itself.
-    let tokens = join_token_notes(context, &deleted.collect::<Vec<_>>()).await;
     if !is_dry_run {
         for (done, change) in changes.iter().enumerate() {
             if let Err(error) = accounts.apply(client, change).await {
@@ -67,31 +60,10 @@ async fn apply(context: &Context, file: &Path, is_dry_run: bool) -> Result<Data,
         }
         name_outdated_members(context).await;
     }
-    for text in tokens {
-        note(&text);
-    }
     Ok(Data::Auth(AuthData::Applied {
         changes,
         is_dry_run,
     }))
-}
-
-/// Returns a note for each valid join token that one of `users` created. It outlasts its creator.
-async fn join_token_notes(context: &Context, users: &[&str]) -> Vec<String> {
-    if users.is_empty() {
-        return Vec::new();
-    }
-    // Neither etcd nor an earlier release records the creators.
-    let tokens = context.client.join_tokens().await.unwrap_or_default();
-    let created = tokens.iter().filter(|it| users.contains(&&*it.created_by));
-    let note = |token: &JoinTokenEntry| {
-        let (user, id) = (line(&token.created_by), line(&token.id));
-        format!(
-            "{user} created the join token {id}, which still grants full access; end it with \
-             `hstore-server token revoke {id}`"
-        )
-    };
-    created.map(note).collect()
 }
 
 /// Returns the part of a key before a `*`, which was probably meant as a wildcard.
@@ -110,13 +82,7 @@ pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Fail
             };
             client.add_user(name, password.as_deref()).await?;
         }
-        User::Delete { name } => {
-            let tokens = join_token_notes(context, &[name]).await;
-            revoke(context, client.delete_user(name)).await?;
-            for text in tokens {
-                render::note(context.view.format, &text);
-            }
-        }
+        User::Delete { name } => revoke(context, client.delete_user(name)).await?,
         User::List => return Ok(Data::Auth(AuthData::Users(client.users().await?))),
         User::Show { name } => {
             let (name, roles) = (name.clone(), client.roles_of(name).await?);

@@ -163,7 +163,7 @@ fn check_transitions(facts: &Facts, findings: &mut Vec<Finding>) {
 
 fn check_reported_problems(facts: &Facts, findings: &mut Vec<Finding>) {
     if facts.nodes.iter().any(|node| node.security.ca_exposed) {
-        let message = "a member that was removed or replaced had the key of the CA, so its disk still grants full access";
+        let message = "a member that was removed or replaced had the key of the CA, which stays on its disk unless it learned of its removal";
         let help = "replace the CA with `hstore-server tls rotate-ca`, and finish the rotation";
         findings.push(Problem.finding(Code::CaExposed, &[], message, help));
     }

@@ -4,11 +4,26 @@
 mod linux;
 #[cfg(any(not(target_os = "linux"), hstore_portable))]
 mod portable;
+#[cfg(all(target_os = "linux", not(hstore_portable)))]
+mod sockets;
 
 #[cfg(all(target_os = "linux", not(hstore_portable)))]
 pub use self::linux::*;
 #[cfg(any(not(target_os = "linux"), hstore_portable))]
 pub use self::portable::*;
+#[cfg(all(target_os = "linux", not(hstore_portable)))]
+pub use self::sockets::socket_owner;
+
+/// The user who has a TCP socket open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SocketOwner {
+    /// The user with this ID.
+    User(u32),
+    /// No process on this host has the socket open.
+    Closed,
+    /// The system does not report its sockets.
+    Unsupported,
+}
 
 /// A process of this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,13 +12,20 @@ use sysinfo::{
     UpdateKind,
 };
 
-use super::{Process, State, Usage};
+use super::{Process, SocketOwner, State, Usage};
 
 /// Unlike Linux's, this clock of macOS keeps running during sleep.
 pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 pub fn host_name() -> String {
     System::host_name().unwrap_or_default()
+}
+
+pub fn socket_owner(
+    _local: std::net::SocketAddr,
+    _remote: std::net::SocketAddr,
+) -> io::Result<SocketOwner> {
+    Ok(SocketOwner::Unsupported)
 }
 
 pub fn machine_id() -> String {

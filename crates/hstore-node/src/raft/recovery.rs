@@ -285,7 +285,7 @@ impl<'a> Recovery<'a> {
         if let Some((name, offset)) = damage.damage() {
             let _best_effort = keep_copy(disk, &copies, &self.wal_dir().join(name), offset);
         }
-        match salvage.rewrite(disk, self.options, self.covered()) {
+        match salvage.rewrite(disk, self.options, self.covered(), |payload| payload) {
             Ok(true) => self.open_log().map_err(|error| wal_error(&error)),
             Ok(false) => Err(wal_error(damage)),
             Err(error) => Err(wal_error(&error)),

@@ -206,6 +206,9 @@ pub enum ReplayError {
         /// The index of the rejected entry.
         found: LogIndex,
     },
+    /// The log and the snapshot may lack a part of the data.
+    #[error("the log or the snapshot is damaged")]
+    Incomplete,
     /// An entry cannot be decoded.
     #[error("log entry {0} is malformed")]
     Malformed(LogIndex),
@@ -224,7 +227,9 @@ impl ReplayError {
     /// Returns the stable error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            ReplayError::Gap { .. } | ReplayError::Malformed(_) => ErrorCode::DataCorrupt,
+            ReplayError::Gap { .. } | ReplayError::Incomplete | ReplayError::Malformed(_) => {
+                ErrorCode::DataCorrupt
+            }
             ReplayError::TooNew(_) => ErrorCode::FormatTooNew,
             ReplayError::Store(error) => error.code(),
             ReplayError::Wal(error) => wal_code(error),

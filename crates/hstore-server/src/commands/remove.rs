@@ -44,7 +44,8 @@ pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, Command
         output::print_line(format_args!("{name} removed from cluster {cluster}"));
         if !advice.is_empty() {
             output::eprint_line(format_args!(
-                "The disk of {name} still holds secrets of the cluster. Unless you erase it:\n  {}",
+                "{name} drops the cluster's keys when it learns of its removal. If it never does, or \
+                 you do not trust its host:\n  {}",
                 advice.join("\n  ")
             ));
         }

@@ -78,6 +78,11 @@ fn tls_error(error: hstore_client::TlsError) -> CommandError {
     }
 }
 
+/// Returns whether the user has given a login or certificates.
+pub(crate) fn has_credentials() -> bool {
+    auth_request().is_some() || CLI_CERTIFICATES.get().is_some()
+}
+
 /// Connects to the first responding address of `HOST` or `HOST:PORT`.
 pub(crate) async fn connect(host: &str) -> Result<AdminClient, CommandError> {
     connect_at(&MemberRef::at(host), host).await

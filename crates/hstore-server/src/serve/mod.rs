@@ -67,7 +67,6 @@ pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use plan::preflight::check_etcd_start;
 pub(crate) use progress::Progress;
 pub(crate) use run::background::{reexec, restart_args, spawn};
-pub(crate) use security::certificates::restore_trust;
 pub(crate) use security::join_token;
 
 /// Runs a server until it shuts down.

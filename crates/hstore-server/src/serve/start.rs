@@ -169,7 +169,15 @@ pub(super) async fn start(
             join.is_some(),
         );
     }
-    let mut listeners = Listeners::start(context, ports, &settings, &data, &certificates, &split)?;
+    let mut listeners = Listeners::start(
+        context,
+        ports,
+        &settings,
+        &data,
+        &record,
+        &certificates,
+        &split,
+    )?;
     if let Some(monitor) = monitor {
         listeners.spawn(monitor.run(security.clone(), member.peer_address.clone()));
     }

@@ -10,7 +10,7 @@ use hstore_core::injected_bugs::{self, Bug};
 use super::{SnapshotError, SnapshotHeader, SnapshotReader, file_name, newest_unverified};
 use crate::disk::{Disk, read_file, write_file};
 
-const COPY: &str = "newest.copy";
+pub(crate) const COPY: &str = "newest.copy";
 
 /// A larger full snapshot is not copied. A node soon replaces it with a manifest.
 const FULL_BYTES_MAX: u64 = 4 << 20;

@@ -27,6 +27,7 @@ use hstore_core::{
     membership::Membership,
 };
 
+pub(crate) use self::copy::COPY;
 #[doc(hidden)]
 pub use self::copy::repair_from_copy;
 pub(crate) use self::copy::save_copy;

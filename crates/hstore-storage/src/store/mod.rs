@@ -59,6 +59,7 @@ mod rewrite;
 mod salvage;
 mod scan;
 mod scrub;
+mod secrets;
 mod snapshot_parts;
 mod snapshot_stream;
 mod stamps;
@@ -133,6 +134,7 @@ pub use retention::RetainedValues;
 pub use salvage::salvage_manifest;
 #[doc(hidden)]
 pub use salvage::{salvage_records_after, salvage_segments};
+pub use secrets::remove_secrets;
 pub use types::{
     ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
     StoreSetup, StoreStats,

@@ -110,13 +110,15 @@ impl Salvage {
             .map(|run| (indexes(run), self.reader(run)))
     }
 
-    /// Replaces the WAL with one that is purged up to `snapshot`, which must be durable. Returns
-    /// false, and changes nothing, if that could lose the vote or an entry.
+    /// Replaces the WAL with one that is purged up to `snapshot`, which must be durable. Each payload
+    /// passes through `edit`. Returns false, and changes nothing, if that could lose the vote or an
+    /// entry.
     pub fn rewrite(
         &self,
         disk: &dyn Disk,
         options: WalOptions,
         snapshot: Option<LogId>,
+        edit: fn(Bytes) -> Bytes,
     ) -> Result<bool, WalError> {
         let mut kept = next_index(snapshot)..next_index(self.state.last);
         if self.state().is_none() || self.intact_from() > kept.start {
@@ -157,7 +159,7 @@ impl Salvage {
         let mut segment = ActiveSegment::create(disk, &params, &mut Vec::new())?;
         while !kept.is_empty() {
             for entry in reader.read(kept.clone(), READ_BYTES)? {
-                segment.push(RecordKind::Entry, Some(entry.id), &entry.payload)?;
+                segment.push(RecordKind::Entry, Some(entry.id), &edit(entry.payload))?;
                 kept.start = next_index(Some(entry.id));
             }
         }

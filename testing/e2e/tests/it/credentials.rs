@@ -255,7 +255,7 @@ fn single_use_token_admits_one_node_and_removal_erases_its_keys() {
         "its creation and its use: {changes}"
     );
 
-    // The erased node can still be the survivor of a recovery, with the CA that it knew.
+    // The erased node can still be the survivor of a recovery, with a new CA.
     drop(first);
     world.server("recover --data data-n2 --yes").ok();
     second.restart();
@@ -310,7 +310,7 @@ fn unusable_revocation_list_refuses_clients_and_is_reported() {
     let world = World::new();
     let (authority, metrics) = (Authority::new(&world, "ca"), closed_address());
     authority.sign(&world, "root", &["127.0.0.1"], false);
-    let list = authority.empty_revocation_list();
+    let list = authority.revocation_list(&[]);
     world.file("crl.pem", list.as_bytes());
     let flags = format!(
         "--cert-file root.pem --key-file root.key --trusted-ca-file ca.pem --client-cert-auth \
@@ -508,7 +508,7 @@ fn replacements_and_recoveries_report_the_exposed_ca() {
 }
 
 #[test]
-fn join_tokens_name_their_creator() {
+fn join_tokens_name_their_creator_and_end_with_it() {
     let world = World::new();
     let node = world.start("n1", "--tls");
     world
@@ -526,6 +526,10 @@ fn join_tokens_name_their_creator() {
         .map(|it| it["created_by"].as_str())
         .collect();
     assert_eq!(creators, [None, Some("alice")]);
-    let revoke = format!("token revoke {}", created["id"].as_str().unwrap());
-    node.cli("user delete alice").stderr_has(&revoke);
+    node.cli("user delete alice").ok();
+    let listed = world.server("token list").ok();
+    assert!(
+        !listed.contains(created["id"].as_str().unwrap()),
+        "{listed}"
+    );
 }

@@ -26,7 +26,7 @@ fn forwarding_member_reloads_revokes_audits_and_names_itself() {
     Authority::new(&world, "old").sign(&world, "leaked", &[], false);
     let [new, old] = ["ca.pem", "old.pem"].map(|file| fs::read(world.path(file)).unwrap());
     world.file("trusted.pem", &[&new[..], &old].concat());
-    world.file("crl.pem", ca.empty_revocation_list().as_bytes());
+    world.file("crl.pem", ca.revocation_list(&[]).as_bytes());
     let names = ["a", "b", "c"];
     let peers = names
         .map(|name| format!("{name}=https://{}", world.addresses(name).peer))

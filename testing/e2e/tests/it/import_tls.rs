@@ -1,6 +1,8 @@
 //! Imports from etcd over TLS and mutual TLS. Each misconfiguration fails immediately with a
 //! specific message.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
@@ -21,6 +23,11 @@ fn save(world: &World, name: &str, cert: &rcgen::Certificate, key: &KeyPair) {
     world.file(&format!("{name}.key"), key.serialize_pem().as_bytes());
 }
 
+fn serial_number(common_name: &str) -> rcgen::SerialNumber {
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    hasher.hash_one(common_name).into()
+}
+
 impl Authority {
     pub(crate) fn new(world: &World, name: &str) -> Authority {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
@@ -36,14 +43,20 @@ impl Authority {
         }
     }
 
-    /// Returns a revocation list without entries.
-    pub(crate) fn empty_revocation_list(&self) -> String {
+    /// Returns a list that revokes the certificates with these common names.
+    pub(crate) fn revocation_list(&self, common_names: &[&str]) -> String {
+        let revoked = common_names.iter().map(|name| rcgen::RevokedCertParams {
+            serial_number: serial_number(name),
+            revocation_time: date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        });
         let list = rcgen::CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
             next_update: date_time_ymd(2999, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
-            revoked_certs: Vec::new(),
+            revoked_certs: revoked.collect(),
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
         list.signed_by(&self.issuer).unwrap().pem().unwrap()
@@ -60,6 +73,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+        params.serial_number = Some(serial_number(common_name));
         if expired {
             params.not_before = date_time_ymd(2020, 1, 1);
             params.not_after = date_time_ymd(2021, 1, 1);

@@ -12,6 +12,7 @@
 pub(crate) mod budget;
 pub(crate) mod cluster_id;
 pub(crate) mod learner;
+pub(crate) mod owner;
 pub(crate) mod response;
 
 use hstore_core::auth::{ROOT_ROLE, ROOT_USER};

@@ -19,13 +19,13 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::errors::{node_error, with_remedy};
-use crate::pipeline::authorize::require_root;
 use crate::pipeline::call::CallContext;
 use crate::services::peer_urls::PeerUrls;
 
 /// Shorter than the deadline of a joining node's request. The lookup continues, for its retry.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The caller must have been authorized, on a node that has caught up.
 pub(crate) async fn allocate(
     urls: PeerUrls<'_>,
     request: &AllocateNodeRequest,
@@ -33,9 +33,8 @@ pub(crate) async fn allocate(
 ) -> Result<Allocation, Status> {
     let (node, principal, deadline) = (urls.node, &call.principal, call.deadline);
     let (incarnation, own) = (Incarnation(request.incarnation), &request.peer_address);
-    require_root(node, principal, deadline).await?;
     let roster = node.roster();
-    let Some(id) = find_reservation(&roster, &node.topology(), request).await? else {
+    let Some(id) = find_reservation(&roster, &node.topology(), &request.name, own).await? else {
         let address = urls.address(own, is_url(own))?;
         urls.prepare(&address, call).await?;
         let allocated =
@@ -63,13 +62,14 @@ pub(crate) async fn allocate(
     allocated.await.map_err(node_error)
 }
 
-/// Returns the ID that is reserved for the node's address, in any spelling.
-async fn find_reservation(
+/// Returns the ID that is reserved for the address of the node `name`, in any spelling.
+pub(super) async fn find_reservation(
     roster: &Roster,
     topology: &Topology,
-    request: &AllocateNodeRequest,
+    name: &str,
+    peer_address: &str,
 ) -> Result<Option<NodeId>, Status> {
-    let own = host_port(&request.peer_address);
+    let own = host_port(peer_address);
     let mut candidates = Vec::new();
     for (node, reservation) in &roster.reserved {
         let address = host_port(&reservation.peer_address);
@@ -108,7 +108,7 @@ async fn find_reservation(
     // A DNS failure must not turn a learner into a voter, nor keep a known member from rejoining.
     let mut members = roster.membership.members.values();
     match undecided {
-        Some(address) if !members.any(|member| member.startup_name() == request.name) => {
+        Some(address) if !members.any(|member| member.startup_name() == name) => {
             let text = "hstore: a peer address does not resolve";
             let detail = format!(
                 "cannot tell whether {own} is the member that was added as {address}, because a \
@@ -118,6 +118,19 @@ async fn find_reservation(
         }
         _ => Ok(None),
     }
+}
+
+/// Returns whether `own` is one of `addresses`, in any spelling.
+pub(super) async fn is_among(own: &str, addresses: &[String]) -> bool {
+    let own = host_port(own);
+    let addresses = || addresses.iter().map(|address| host_port(address));
+    if addresses().any(|address| address.eq_ignore_ascii_case(own)) {
+        return true;
+    }
+    let (own, others) = tokio::join!(resolve(own), join_all(addresses().map(resolve)));
+    let own = own.unwrap_or_default();
+    let mut sockets = others.iter().flatten().flatten();
+    sockets.any(|socket| own.contains(socket))
 }
 
 /// Returns `None` while the lookup is still running, and no address if it has failed.

@@ -1,5 +1,6 @@
 //! hstore's Cluster service: cluster status, membership changes and leadership transfer.
 
+mod admission;
 pub(crate) mod allocation;
 
 use std::sync::Arc;
@@ -28,12 +29,13 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use self::allocation::allocate;
+use super::lifecycle::Lifecycle;
 use super::peer_urls::PeerUrls;
 use super::render;
 use super::survey::{MEMBER_REPORT_TIMEOUT, describe};
 use crate::errors::{invalid_request, node_error};
 use crate::pipeline::authorize::require_root;
-use crate::pipeline::call::{CallContext, RpcResult};
+use crate::pipeline::call::{CallContext, RpcResult, connection};
 
 /// The default time a joining node has to catch up. Repeating the request resumes the join.
 const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_mins(10);
@@ -41,10 +43,12 @@ const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_mins(10);
 /// How often a `ClusterWatcher` polls for changes other than leader, membership and settings.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct ClusterService {
     pub(crate) node: Node,
     pub(crate) security: Security,
+    pub(crate) initial_peers: Arc<[String]>,
+    pub(crate) lifecycle: Arc<dyn Lifecycle>,
 }
 
 implement!(
@@ -82,11 +86,15 @@ implement!(
             request: Request<AllocateNodeRequest>,
         ) -> RpcResult<AllocateNodeResponse> {
             let call = CallContext::new(&request, &self.node)?;
+            let connection = Arc::clone(connection(&request)?);
             let request = request.into_inner();
             let incarnation = Incarnation(request.incarnation);
             self.check_names(&request, incarnation, call.deadline)
                 .await?;
             validate::address(&request.peer_address).map_err(invalid_request)?;
+            require_root(&self.node, &call.principal, call.deadline).await?;
+            let admission = self.admit(&connection, &request.name, &request.peer_address, &call);
+            Box::pin(admission).await?;
             let (node, security) = (&self.node, &self.security);
             let allocation =
                 Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
@@ -108,10 +116,16 @@ implement!(
             request: Request<AddMemberRequest>,
         ) -> RpcResult<Self::AddMemberStream> {
             let call = CallContext::with_timeout(&request, &self.node, JOIN_TIMEOUT_DEFAULT)?;
+            let connection = Arc::clone(connection(&request)?);
             let request = request.into_inner();
             let moved = request.moved;
             let (node, member) = parse_member(request)?;
             require_root(&self.node, &call.principal, call.deadline).await?;
+            // The leader checks the incarnation of a member that moves or continues its join.
+            if !moved && !self.node.roster().membership.members.contains_key(&node) {
+                let admission = self.admit(&connection, &member.name, &member.peer_address, &call);
+                Box::pin(admission).await?;
+            }
             if moved {
                 let result = self.node.move_member(node, member, call.deadline).await;
                 result.map_err(node_error)?;

@@ -118,6 +118,8 @@ async fn stop_remote(
     member: &RemoteMember,
     action: Action,
 ) -> Result<(), Problem> {
+    // The member sees a connection of this node's owner, whoever the caller is.
+    ctx.service.dispatcher.require_owner().await?;
     let mut client = member.client.clone();
     match action {
         Action::Kill => {

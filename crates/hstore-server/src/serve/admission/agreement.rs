@@ -1,6 +1,7 @@
 //! `--bootstrap-expect`: an empty node waits until it either founds the cluster or joins it. The
 //! rules and their safety argument are in [`hstore_discovery::bootstrap`].
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub(super) struct Outcome {
     /// The cluster to join, or `None` to found it.
     pub(super) view: Option<ClusterView>,
     pub(super) is_forming: bool,
+    /// The peer addresses of the nodes that have responded at the seeds.
+    pub(super) peers: Vec<String>,
     /// The name to use if the user chose none.
     pub(super) name: String,
 }
@@ -61,20 +64,26 @@ impl Waiter<'_> {
         let _metrics = self.serve(&published, true)?;
         let mut listeners = self.serve(&published, false)?;
         let mut rounds = Rounds::new(self.progress);
+        // A node closes its ports just before it joins, so the last round may lack it.
+        let mut peers = BTreeSet::new();
         loop {
             let (results, rejection) = self.probe_seeds(credentials, &own).await;
+            let responses = results.iter().flat_map(|seed| &seed.responses);
+            peers.extend(responses.map(|node| node.peer_address.clone()));
             let decision = agreement.round(&results);
             published.send_modify(|own| own.observed = agreement.observed());
             let reason = match decision {
                 Decision::Found => {
                     listeners.shutdown().await;
-                    return Ok(outcome(&own, &results, None, true));
+                    return Ok(outcome(&own, &results, peers, None, true));
                 }
                 Decision::Join(members) => {
                     listeners.shutdown().await;
                     let is_forming = members.iter().all(|member| member.forming);
                     match credentials.enter(&members).await {
-                        Ok(view) => return Ok(outcome(&own, &results, Some(view), is_forming)),
+                        Ok(view) => {
+                            return Ok(outcome(&own, &results, peers, Some(view), is_forming));
+                        }
                         Err(error) => {
                             listeners = self.serve(&published, false)?;
                             format!("cannot join yet: {error}")
@@ -172,6 +181,7 @@ impl Waiter<'_> {
 fn outcome(
     own: &ProbeResponse,
     results: &[SeedResult],
+    peers: BTreeSet<String>,
     view: Option<ClusterView>,
     is_forming: bool,
 ) -> Outcome {
@@ -198,6 +208,7 @@ fn outcome(
     Outcome {
         view,
         is_forming,
+        peers: peers.into_iter().filter(|_| is_forming).collect(),
         name,
     }
 }

@@ -79,7 +79,8 @@ impl Admission<'_> {
                 admitted
             }
             Decision::Join(Join::Recorded(identity)) => {
-                let hosts = JoinHosts::recorded(record, identity.cluster, self.security);
+                let hosts =
+                    JoinHosts::recorded(record, identity.cluster, self.security, self.settings);
                 self.resume(identity, hosts, record)?
             }
             Decision::Form(directory) => {
@@ -226,13 +227,14 @@ impl Admission<'_> {
             record.name = outcome.name;
         }
         record.forming = outcome.is_forming;
+        record.initial_peers = outcome.peers;
         Ok(outcome.view)
     }
 
     /// Returns the hosts of `cluster` to join through, and notes them in `record`.
     fn join_hosts(&self, cluster: &ClusterView, record: &mut StartRecord) -> JoinHosts {
         let own = [&self.ports.client.advertised, &self.ports.peer.advertised];
-        let hosts = JoinHosts::new(cluster, self.security).without(&own);
+        let hosts = JoinHosts::new(cluster, self.security, self.settings).without(&own);
         record.joining = Some(hosts.all().to_vec());
         record.joining_peers = cluster.is_peer;
         hosts

@@ -15,6 +15,7 @@ use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_discovery::Candidate;
+use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};
 use tokio::time::timeout;
@@ -119,7 +120,9 @@ impl NodeCredentials<'_> {
         for ProbeResponse { peer_address, .. } in members {
             let attempt = async {
                 if self.token.is_some() || self.security.secret().is_some() {
-                    match connect_with(peer_address, self.dialer(peer_address)?.as_ref()).await {
+                    match connect_with(peer_address, self.dialer(peer_address)?.as_ref(), None)
+                        .await
+                    {
                         Ok(member) => {
                             let secret = self.token.map(JoinToken::secret).unwrap_or_default();
                             adopt(self.security, &member.enroll(secret).await?)?;
@@ -279,7 +282,7 @@ pub(crate) async fn connect_peer(
     security: &Security,
     address: &str,
 ) -> Result<AdminClient, CommandError> {
-    connect_with(address, peer_dialer(security, address)?.as_ref()).await
+    connect_with(address, peer_dialer(security, address)?.as_ref(), None).await
 }
 
 fn peer_dialer(security: &Security, address: &str) -> Result<Option<Tls>, CommandError> {
@@ -295,11 +298,16 @@ fn with_scheme_of(source: &str, address: &str) -> String {
     }
 }
 
-async fn connect_with(host: &str, tls: Option<&Tls>) -> Result<AdminClient, CommandError> {
+pub(super) async fn connect_with(
+    host: &str,
+    tls: Option<&Tls>,
+    login: Option<AuthenticateRequest>,
+) -> Result<AdminClient, CommandError> {
     let mut last_error = AdminError::unreachable(host, "the name resolves to no address");
     let mut attempts = Vec::new();
     for Candidate { host, address } in resolve_host(host).await? {
-        attempts.push(async move { AdminClient::connect_with(address, &host, tls, None).await });
+        let login = login.clone();
+        attempts.push(async move { AdminClient::connect_with(address, &host, tls, login).await });
     }
     let mut race = Race::new(attempts);
     while let Some(result) = race.next().await {

@@ -4,6 +4,7 @@
 //! errors are retried; other errors abort the join.
 
 pub(super) mod enroll;
+mod root_login;
 
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use hstore_tls::{Port, Security};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::enroll::{connect_peer, describe_peer};
+use self::root_login::RootLogin;
 use crate::reach::connect::connect;
 use crate::reach::discover::{self, ClusterView};
 use crate::serve::progress::Progress;
+use crate::settings::Settings;
 
 /// How long a join may go without progress. It may have to wait, since nodes join one at a time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
@@ -38,11 +41,15 @@ pub(crate) struct JoinHosts {
     cluster: ClusterId,
     /// Set if the hosts are peer addresses, which are contacted with this node's certificate.
     peers: Option<Security>,
+    /// The way in if the peer port refuses this node.
+    login: Option<RootLogin>,
+    /// Whether it has.
+    is_refused: bool,
 }
 
 impl JoinHosts {
     /// Lists the nodes that responded to discovery first, then the other members.
-    pub(crate) fn new(view: &ClusterView, security: &Security) -> JoinHosts {
+    pub(crate) fn new(view: &ClusterView, security: &Security, settings: &Settings) -> JoinHosts {
         let responding = view.nodes.iter().map(|node| node.host.clone());
         let members = view.members().map(|member| {
             if view.is_peer {
@@ -63,6 +70,8 @@ impl JoinHosts {
             next: 0,
             cluster: ClusterId(view.description.cluster_id),
             peers,
+            login: RootLogin::new(settings, security),
+            is_refused: false,
         }
     }
 
@@ -71,12 +80,15 @@ impl JoinHosts {
         record: &StartRecord,
         cluster: ClusterId,
         security: &Security,
+        settings: &Settings,
     ) -> Option<JoinHosts> {
         Some(JoinHosts {
             hosts: record.joining.clone().filter(|hosts| !hosts.is_empty())?,
             cluster,
             next: 0,
             peers: record.joining_peers.then(|| security.clone()),
+            login: RootLogin::new(settings, security),
+            is_refused: false,
         })
     }
 
@@ -112,8 +124,20 @@ impl JoinHosts {
             Some(security) => connect_peer(security, host).await,
             None => connect(host).await,
         }?;
+        if let Some(login) = self.login.as_ref().filter(|_| self.is_refused) {
+            node = login.connect(&node.probe().await?.client_address).await?;
+        }
         node.bind(self.cluster);
         Ok(node)
+    }
+
+    /// Switches to the client ports if `error` is the first refusal by a peer port, and this node
+    /// can log in. Returns whether it did.
+    fn switch_to_login(&mut self, error: &CommandError) -> bool {
+        let can_switch = self.peers.is_some() && self.login.is_some();
+        can_switch
+            && error.code == ErrorCode::AuthFailed
+            && !std::mem::replace(&mut self.is_refused, true)
     }
 
     fn advance(&mut self) {
@@ -155,6 +179,7 @@ pub(crate) async fn allocate(
                     NodeId(response.node_id),
                 ));
             }
+            Err(error) if hosts.switch_to_login(&error) => {}
             Err(error) if is_transient(&error) && started_at.elapsed() < STALL_TIMEOUT => {
                 let is_slow = started_at.elapsed() > REPORT_INTERVAL;
                 if (is_slow || error.code == ErrorCode::MembershipBusy) && !is_reported {
@@ -189,6 +214,7 @@ pub(crate) async fn become_member(
         };
         match result {
             Ok(()) => return Ok(()),
+            Err(error) if hosts.switch_to_login(&error) => {}
             Err(error) if is_transient(&error) && !timer.is_stalled() => {
                 if error.code == ErrorCode::MembershipBusy {
                     reporter.once("waiting for voters that are not responding");
@@ -362,6 +388,8 @@ mod tests {
             hosts,
             next: 0,
             peers: None,
+            login: None,
+            is_refused: false,
         };
         let join = become_member(Member::default(), &mut hosts, Progress::Json, || 0);
         // The second address is invalid, which ends the retries.

@@ -223,6 +223,7 @@ impl Planner<'_> {
         mut location: NodeLocation,
         record: &StartRecord,
     ) -> Result<StartPlan, CommandError> {
+        super::removal::resume(&location.data)?;
         let mut recorded = Layer::from_record(record, &location.data)?;
         if !self.recorded {
             let given = self.sources.merge()?;

@@ -7,8 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use hstore_api::TLS_MIGRATION;
+use hstore_core::auth::TokenKey;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
+use hstore_core::machine::Machine;
 use hstore_core::membership::{Member, Membership};
 use hstore_node::{Identity, Replay, ReplayError};
 use hstore_runtime::data_dir::write_identity;
@@ -24,7 +26,8 @@ use super::identity::UNKNOWN_NODE;
 use super::losses::Losses;
 use super::rebuild::rebuild;
 use super::sources::Sources;
-use crate::serve::files;
+use crate::serve::security::{certificates, trust_error};
+use crate::serve::{files, removal};
 
 /// The recorded settings that refer to the old cluster's other members, or to a role in it.
 const OLD_CLUSTER_SETTINGS: [&str; 4] = ["seeds", "bootstrap-expect", "join-peers", "replica"];
@@ -149,10 +152,12 @@ impl Survivor {
     /// Writes the new node's files and commits the recovery.
     pub(super) fn commit(self, bump: u64) -> Result<(), CommandError> {
         let (mut machine, revision) = (self.store().machine(), self.store().revision());
-        crate::serve::restore_trust(&self.data, machine.trust())?;
-        if let Some(trust) = self.exposed_trust() {
+        if removal::is_recorded(&self.data, &self.identity) || certificates::is_erased(&self.data) {
+            replace_keys(&mut machine, &self.data)?;
+        } else if let Some(trust) = self.exposed_trust() {
             machine.amend_trust(trust.encode());
         }
+        certificates::restore_trust(&self.data, machine.trust())?;
         for name in ["tls/trust.json", "tls/trust.json.copy"] {
             keep_owner(&self.data, &self.data.join(name));
         }
@@ -196,9 +201,21 @@ impl Survivor {
         record.write(dir)?;
         self.staging
             .commit((self.identity.cluster, self.identity.node))?;
-        crate::serve::removal::forget(&self.data, &self.identity);
+        removal::forget(&self.data, &self.identity);
         Ok(())
     }
+}
+
+/// Gives the state of a removed member keys of its own, which the old cluster does not accept.
+fn replace_keys(machine: &mut Machine, data: &Path) -> Result<(), CommandError> {
+    machine.replace_token_key(TokenKey(rand::random()));
+    // A crash may have followed the record of the removal.
+    certificates::erase(data).io_context(data.display())?;
+    if certificates::is_erased(data) {
+        let trust = Trust::new(TlsMode::Required).map_err(trust_error)?;
+        machine.amend_trust(trust.encode());
+    }
+    Ok(())
 }
 
 /// Keeps the node's name, addresses and settings, except those that lead to the old cluster.
@@ -211,6 +228,7 @@ fn new_record(mut record: StartRecord, old_cluster: ClusterId) -> StartRecord {
         joining: None,
         joining_peers: false,
         forming: false,
+        initial_peers: Vec::new(),
         ..record
     }
 }

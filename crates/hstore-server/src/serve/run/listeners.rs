@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hstore_api::{Api, ApiConfig, ApiContext, ThreadedListener};
 use hstore_discovery::Advertisement;
-use hstore_runtime::ConnectionThreads;
+use hstore_runtime::{ConnectionThreads, StartRecord};
 use hstore_term::CommandError;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -42,6 +42,7 @@ impl Listeners {
         ports: Ports,
         settings: &Settings,
         data: &Path,
+        record: &StartRecord,
         certificates: &Certificates,
         split: &Arc<SplitDetector>,
     ) -> Result<Listeners, CommandError> {
@@ -54,6 +55,7 @@ impl Listeners {
         let options = ApiConfig {
             security: security.clone(),
             forming: Arc::clone(&gate.is_closed),
+            initial_peers: record.initial_peers.as_slice().into(),
             foreign_seeds: Arc::clone(&split.published),
             ..api_config(settings, data)
         };

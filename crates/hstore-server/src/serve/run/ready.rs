@@ -106,6 +106,7 @@ pub(super) async fn become_ready(
         options.progress.report(&warning);
     }
     if std::mem::take(&mut server.record.forming) {
+        server.record.initial_peers.clear();
         write_record(server);
     }
     let running = server.registry_entry();

@@ -5,7 +5,8 @@
 //! 3. Close the peer listener.
 //! 4. Wait for the storage threads.
 //! 5. If standby was requested, wait for another request.
-//! 6. Unlock the data directory.
+//! 6. If the node was removed, remove the cluster's keys from its files.
+//! 7. Unlock the data directory.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +15,12 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
-use hstore_node::{Halt, StopReason};
+use hstore_node::{Halt, Identity, StopReason};
 use hstore_runtime::{FatalReport, Signals, kill_self, set_failure_source};
 use hstore_storage::os::DirectoryLock;
-use hstore_term::{CommandError, Exit, output, sink};
+use hstore_term::{CommandError, Exit, IoContext as _, output, sink};
 use tokio::sync::mpsc;
+use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::live_settings;
@@ -48,6 +50,13 @@ enum StopCause {
     Failed(StopReason),
     NotReady(CommandError),
     ShellExited,
+}
+
+/// A server that has shut down.
+struct Stopped {
+    _lock: DirectoryLock,
+    /// Whether every storage thread has exited.
+    is_complete: bool,
 }
 
 /// The shell of `--shell`, once it has started.
@@ -132,6 +141,7 @@ pub(crate) async fn wait(
         },
     };
     let data = server.data.clone();
+    let identity = server.identity.clone();
     if mode == ShutdownMode::Standby {
         let next = next_in_standby(&mut requests, &mut signals, shell);
         let mode = Box::pin(stand_by(server, next, registry, supervisor)).await?;
@@ -139,16 +149,17 @@ pub(crate) async fn wait(
     }
     drop(shell);
     announce(mode, supervisor);
-    tokio::select! {
+    let stopped = tokio::select! {
         // A forced stop takes priority over the graceful one.
         biased;
         () = wait_for_forced_stop(&mut requests, &mut signals) => {
             tracing::warn!("shutdown interrupted; the next start will run recovery");
+            None
         }
-        _lock = shut_down(server, mode) => {}
-    }
+        stopped = shut_down(server, mode) => Some(stopped),
+    };
     if is_removed {
-        erase_keys(&data);
+        remove_keys(&data, &identity, stopped.as_ref())?;
     }
     result.map(|()| outcome(mode, &data))
 }
@@ -166,7 +177,7 @@ async fn stand_by(
     // A new node that was still waiting for its cluster to form has not registered yet.
     let _only_a_hint = registry.publish(&entry);
     let identity = server.identity.clone();
-    let _lock = shut_down(server, ShutdownMode::Standby).await;
+    let stopped = shut_down(server, ShutdownMode::Standby).await;
     standby.listen()?;
     tracing::info!(
         "in standby; hstore-server restart -h {} {} --cluster {} resumes it",
@@ -178,8 +189,9 @@ async fn stand_by(
     let mode = tokio::select! {
         biased;
         () = standby.run() => {
-            removal::record(&entry.data, &identity); erase_keys(&entry.data);
+            removal::record(&entry.data, &identity);
             handle_node_stop(&StopReason::Removed, &entry, true, registry)?;
+            remove_keys(&entry.data, &identity, Some(&stopped))?;
             ShutdownMode::Stop
         }
         mode = next => mode,
@@ -229,14 +241,18 @@ fn outcome(mode: ShutdownMode, data: &Path) -> ServeOutcome {
     ServeOutcome::Stopped
 }
 
-fn erase_keys(data: &Path) {
-    match certificates::erase(data) {
-        Ok(false) => {}
-        Ok(true) => {
-            tracing::warn!("erased the keys in tls/; the log and the store still hold the CA key");
-        }
-        Err(error) => tracing::error!(%error, "cannot erase the keys in tls/"),
+/// The files of a node can be rewritten only once all of its threads have exited.
+fn remove_keys(
+    data: &Path,
+    identity: &Identity,
+    stopped: Option<&Stopped>,
+) -> Result<(), CommandError> {
+    if stopped.is_some_and(|stopped| stopped.is_complete) {
+        return block_in_place(|| removal::remove_keys(data, identity));
     }
+    certificates::erase(data).io_context(data.display())?;
+    let places = format!("{} (the node did not stop in time)", output::path(data));
+    Err(removal::keys_remain(data, &places))
 }
 
 /// Completes startup and runs the background tasks until there is a reason to stop.
@@ -393,7 +409,7 @@ async fn wait_for_forced_stop(requests: &mut mpsc::Receiver<ShutdownMode>, signa
     }
 }
 
-async fn shut_down(mut server: RunningServer, mode: ShutdownMode) -> DirectoryLock {
+async fn shut_down(mut server: RunningServer, mode: ShutdownMode) -> Stopped {
     let node = server.node;
     let time_limit = match mode {
         ShutdownMode::Kill => kill_self(),
@@ -424,8 +440,12 @@ async fn shut_down(mut server: RunningServer, mode: ShutdownMode) -> DirectoryLo
     }
     let threads = server.threads;
     let joined = tokio::task::spawn_blocking(move || threads.wait(THREAD_TIMEOUT)).await;
-    if !joined.unwrap_or(false) {
+    let is_complete = joined.unwrap_or(false);
+    if !is_complete {
         tracing::warn!("timed out waiting for a thread to exit");
     }
-    server.lock
+    Stopped {
+        _lock: server.lock,
+        is_complete,
+    }
 }

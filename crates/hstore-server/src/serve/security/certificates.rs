@@ -104,18 +104,19 @@ fn decode(bytes: &[u8]) -> Result<(u64, Trust), CommandError> {
     Ok((stored.version, trust))
 }
 
-/// Deletes the files with the keys of a removed member. Returns whether it had any.
-pub(crate) fn erase(data: &Path) -> io::Result<bool> {
+/// Deletes the files with the keys of a removed member. Other files in their directory may be the
+/// operator's.
+pub(crate) fn erase(data: &Path) -> io::Result<()> {
     let dir = data.join(DIR);
     if !TRUST_FILE.exists(data) {
-        return Ok(false);
+        return Ok(());
     }
     // Without the marker, the node would start again in plaintext.
     replace_file(&dir.join(REMOVED_FILE), b"")?;
     if dir.join(ADMIN_FILE).exists() {
         fs::remove_file(dir.join(ADMIN_FILE))?;
     }
-    TRUST_FILE.remove(data).map(|()| true)
+    TRUST_FILE.remove(data)
 }
 
 pub(crate) fn is_erased(data: &Path) -> bool {
@@ -127,7 +128,7 @@ pub(crate) fn is_lost(data: &Path) -> bool {
     load(data).is_err_and(|it| matches!(it.code, ErrorCode::NodeRemoved | ErrorCode::DataCorrupt))
 }
 
-/// Replaces a lost trust document for a recovery, with the one in the node's log.
+/// Replaces a lost trust document for a recovery, with that of the recovered state.
 pub(crate) fn restore_trust(data: &Path, document: &TrustDocument) -> Result<(), CommandError> {
     if !is_lost(data) {
         return Ok(());

@@ -43,6 +43,8 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
     }
     security.skips_server_verification = tls.skips_server_verification;
     security.requires_auth = tls.requires_auth;
+    // etcd's command line implies `--insecure`.
+    security.checks_owner = !settings.insecure;
     if let Some(method) = &tls.jwt_sign_method {
         let key = JwtKey::load(
             method,

@@ -13,6 +13,7 @@ use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+use zeroize::Zeroizing;
 
 use crate::settings::Settings;
 
@@ -121,8 +122,7 @@ pub(crate) fn read_password(
     file: &Path,
     bcrypt_cost: Option<u32>,
 ) -> Result<PasswordHash, CommandError> {
-    let text = super::read_secret_file(file)?;
-    let password = text.trim_end_matches(['\r', '\n']);
+    let password = &read_password_text(file)?;
     let is_one_line = !password.is_empty() && !password.contains('\n');
     let hash = is_one_line.then(|| hash_password(password, bcrypt_cost));
     hash.flatten().ok_or_else(|| {
@@ -133,6 +133,12 @@ pub(crate) fn read_password(
         )
         .hint("put only root's password in that file")
     })
+}
+
+/// Returns the contents of `file` without the line break.
+pub(crate) fn read_password_text(file: &Path) -> Result<Zeroizing<String>, CommandError> {
+    let text = super::read_secret_file(file)?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned().into())
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "used with map_err")]

@@ -180,7 +180,7 @@ fn rewrite(disk: &MemoryDisk, state: &State, snapshot: u64) -> bool {
     let mut expected = state.clone();
     expected.purge(state.entries[&snapshot].id);
     let salvage = Salvage::read(disk, Path::new(DIR)).unwrap();
-    let is_rewritten = salvage.rewrite(disk, OPTIONS, expected.purged);
+    let is_rewritten = salvage.rewrite(disk, OPTIONS, expected.purged, |payload| payload);
     if is_rewritten.as_ref().is_ok_and(|it| *it) {
         Driver::open(&disk.crash(1), &[expected], 100).unwrap();
     }
@@ -225,7 +225,8 @@ fn rewrite_survives_a_power_loss_at_any_step() {
         let bad = disk.copy();
         let salvage = Salvage::read(&bad, Path::new(DIR)).unwrap();
         bad.cut_power_after(operations);
-        let result = salvage.rewrite(&bad, OPTIONS, Some(state.entries[&snapshot].id));
+        let purged = Some(state.entries[&snapshot].id);
+        let result = salvage.rewrite(&bad, OPTIONS, purged, |payload| payload);
         assert!(rewrite(&bad.crash(operations), state, snapshot));
         if result.is_ok() {
             return assert!(operations > 5);

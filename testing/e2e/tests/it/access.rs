@@ -1,1 +1,0 @@
-//! Every kind of credential, on every way into a cluster, before and after its access ends.
