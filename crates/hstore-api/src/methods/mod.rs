@@ -136,12 +136,22 @@ pub(crate) enum Memory {
 pub(crate) enum Audit {
     /// Only denials. This includes housekeeping, which would push other changes out of the log.
     Denials,
+    /// Denials, and the deletes of key ranges.
+    Ranges,
     Change,
+    /// Every call, but apart from the changes, because applications compact periodically.
+    Compact,
     /// A change, unless the request only lists the alarms.
     Alarm,
     /// A change that ends the process without a response, and so is recorded beforehand.
     Exit,
     Login,
+}
+
+impl Audit {
+    pub(crate) fn records_every_call(self) -> bool {
+        !matches!(self, Audit::Denials | Audit::Ranges)
+    }
 }
 
 /// The stored values that a caller can obtain, which the audit log records under
@@ -231,7 +241,7 @@ mod tests {
         for method in METHODS {
             if matches!(method.class, Class::Security | Class::Process) {
                 assert_eq!(method.access, AccessLevel::Root, "{method:?}");
-                assert_ne!(method.audit, Audit::Denials, "{method:?}");
+                assert!(method.audit.records_every_call(), "{method:?}");
             }
         }
     }

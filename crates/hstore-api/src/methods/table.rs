@@ -3,7 +3,7 @@
 //! Invariant: the rows are sorted by path, and match the definitions in `proto/`.
 
 use super::AccessLevel::{self, Anyone, Backup, Keys, Root, SelfOrRoot, User};
-use super::Audit::{self, Alarm, Change, Denials, Exit, Login};
+use super::Audit::{self, Alarm, Change, Compact, Denials, Exit, Login, Ranges};
 use super::Class::{self, Admin, Data, Diagnostic, Process, Security};
 use super::Cost::{self, Exempt, Free, PerWatch, Read, Request, Watch};
 use super::Memory::{self, Applied, Copied, Paced, Small, Streamed};
@@ -38,13 +38,13 @@ pub(crate) static METHODS: &[Method] = &numbered([
     row(Root,       Security,   Client, Serving, Unary,    Request,  Small,    Change,  Nothing, "/etcdserverpb.Cluster/MemberPromote"),
     row(Root,       Security,   Client, Serving, Unary,    Request,  Small,    Change,  Nothing, "/etcdserverpb.Cluster/MemberRemove"),
     row(Root,       Security,   Client, Serving, Unary,    Request,  Small,    Change,  Nothing, "/etcdserverpb.Cluster/MemberUpdate"),
-    row(Root,       Admin,      Client, Serving, Unary,    Request,  Small,    Denials, Nothing, "/etcdserverpb.KV/Compact"),
-    row(Keys,       Data,       Client, Serving, Unary,    Request,  Applied,  Denials, Values,  "/etcdserverpb.KV/DeleteRange"),
+    row(Root,       Admin,      Client, Serving, Unary,    Request,  Small,    Compact, Nothing, "/etcdserverpb.KV/Compact"),
+    row(Keys,       Data,       Client, Serving, Unary,    Request,  Applied,  Ranges,  Values,  "/etcdserverpb.KV/DeleteRange"),
     row(Keys,       Data,       Client, Serving, Unary,    Request,  Applied,  Denials, Values,  "/etcdserverpb.KV/Put"),
     // The handler applies `Serving` to a linearizable read.
     row(Keys,       Data,       Client, All,     Unary,    Read,     Streamed, Denials, Values,  "/etcdserverpb.KV/Range"),
     row(Keys,       Data,       Client, Serving, Download, Request,  Paced,    Denials, Values,  "/etcdserverpb.KV/RangeStream"),
-    row(Keys,       Data,       Client, Serving, Unary,    Request,  Copied,   Denials, Values,  "/etcdserverpb.KV/Txn"),
+    row(Keys,       Data,       Client, Serving, Unary,    Request,  Copied,   Ranges,  Values,  "/etcdserverpb.KV/Txn"),
     row(User,       Data,       Client, Serving, Unary,    Request,  Small,    Denials, Nothing, "/etcdserverpb.Lease/LeaseGrant"),
     row(User,       Data,       Client, Serving, Renewals, Exempt,   Paced,    Denials, Nothing, "/etcdserverpb.Lease/LeaseKeepAlive"),
     row(User,       Data,       Client, Serving, Unary,    Request,  Copied,   Denials, Nothing, "/etcdserverpb.Lease/LeaseLeases"),
