@@ -17,14 +17,14 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap, HeaderName};
 use tonic::{Request, Response, Status};
 
-use super::audit::reads::Read;
+use super::audit::reads::{PendingRead, Read, ReadKeys};
 use super::audit::{Auditor, CallAuditor};
 use super::idempotency::RequestedOptions;
 use super::identify::identity::{TokenError, identify};
 use super::meter::Client;
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::memory::Account;
-use crate::methods::Method;
+use crate::methods::{Audit, Method};
 
 // Statics avoid parsing the header names for every RPC.
 static HAS_LEADER: HeaderName = HeaderName::from_static(metadata::HAS_LEADER);
@@ -77,7 +77,13 @@ impl CallContext {
             timeout,
         )?;
         call.options = request.extensions().get().cloned();
-        Ok(call.audited_by(&connection.auditor, attached::<_, &Method>(request)?))
+        let method = *attached::<_, &Method>(request)?;
+        if method.audit == Audit::Ranges {
+            // The fast path is spared this, because it takes no request with a key range.
+            call.auditor = Some(connection.auditor.follow(method, &call.principal));
+            return Ok(call);
+        }
+        Ok(call.audited_by(&connection.auditor, method))
     }
 
     pub(crate) fn audited_by(
@@ -101,7 +107,12 @@ impl CallContext {
             .expect("only a header can be invalid")
     }
 
-    /// Passes `reads` to the audit log.
+    /// Makes the audit log record a read, however it ends.
+    pub(crate) fn begin_read(&self, keys: impl FnOnce() -> ReadKeys) -> PendingRead {
+        PendingRead::begin(self.auditor.as_ref(), keys)
+    }
+
+    /// Passes the values in a message of a stream to the audit log.
     pub(crate) fn audit<'a>(&self, reads: impl IntoIterator<Item = Read<'a>>) {
         if let Some(auditor) = &self.auditor {
             auditor.read(reads);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hstore_core::auth::Principal;
 use hstore_core::command::{Delete, Put};
+use hstore_core::concurrency::queue_range;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
@@ -24,7 +25,7 @@ use super::lock::{acquire, claim_error, claim_lease, request_reservation};
 use super::render;
 use crate::errors::{invalid_request, node_error};
 use crate::pipeline::admit::response::{permit, within};
-use crate::pipeline::audit::reads::Read;
+use crate::pipeline::audit::reads::{Read, ReadKeys};
 use crate::pipeline::call::{CallContext, RpcResult, leader_lost, until_error};
 use crate::pipeline::meter::call::CallUsage;
 use crate::pipeline::write::claim_writer;
@@ -122,13 +123,16 @@ implement!(
             let permit = permit(&request)?;
             let name = request.into_inner().name;
             self.check_name(&name)?;
+            let mut audit = call.begin_read(|| ReadKeys::requested(queue_range(&name)));
             let elected = self
                 .node
                 .elected(&call.principal, &name, call.deadline)
-                .await;
-            match elected.map_err(|error| election_error(&error))? {
+                .await
+                .map_err(|error| election_error(&error))
+                .inspect_err(|error| audit.failed(error))?;
+            audit.succeeded(elected.1.as_ref().and_then(Read::of_record));
+            match elected {
                 (header, Some(record)) => {
-                    call.audit(Read::of_record(&record));
                     within(&permit, || LeaderResponse {
                         header: Some(render::header(header)),
                         kv: Some(response::key_value(record.clone())),

@@ -16,7 +16,7 @@ use tonic::Request;
 use super::chunked;
 use crate::errors::{invalid_request, node_error};
 use crate::pipeline::admit::response::permit;
-use crate::pipeline::audit::reads::Read;
+use crate::pipeline::audit::reads::{Read, ReadKeys};
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::pipeline::meter::call::CallUsage;
 
@@ -46,6 +46,8 @@ implement!(
                 0 => RECORDS_MAX,
                 limit => limit.min(RECORDS_MAX),
             };
+            let mut audit =
+                call.begin_read(|| ReadKeys::requested(KeyRange::One(request.key.clone())));
             // Read one extra record to detect whether another page follows.
             let (header, mut records) = self
                 .node
@@ -61,10 +63,11 @@ implement!(
                     &permit,
                 )
                 .await
-                .map_err(node_error)?;
+                .map_err(node_error)
+                .inspect_err(|error| audit.failed(error))?;
             let more = records.len() as u64 > limit;
             records.truncate(limit as usize);
-            call.audit(records.iter().filter_map(Read::of_record));
+            audit.succeeded(records.iter().filter_map(Read::of_record));
             let response = HistoryResponse {
                 revision: header.revision.0,
                 compacted_revision: self.node.status().store.compacted.0,

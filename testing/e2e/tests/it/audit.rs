@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -144,6 +145,15 @@ pub(crate) fn call(
     method: &str,
     text: &str,
 ) -> Result<Option<Bytes>, tonic::Status> {
+    runtime().block_on(send(node, ("token", token), method, text))
+}
+
+async fn send(
+    node: &Node,
+    header: (&'static str, &str),
+    method: &str,
+    text: &str,
+) -> Result<Option<Bytes>, tonic::Status> {
     let pool = DescriptorPool::decode(hstore_proto::DESCRIPTORS).unwrap();
     let (service, name) = method.split_once('/').unwrap();
     let services = pool.services().filter(|it| it.name() == service);
@@ -151,18 +161,9 @@ pub(crate) fn call(
     let method = found.next().unwrap();
     let path = format!("/{}/{name}", method.parent_service().full_name());
     let request = DynamicMessage::parse_text_format(method.input(), text).unwrap();
-    runtime().block_on(async {
-        let channel = endpoint(&node.address()).connect_lazy();
-        open(
-            channel,
-            &path,
-            ("token", token),
-            request.encode_to_vec().into(),
-        )
-        .await?
-        .message()
-        .await
-    })
+    let channel = endpoint(&node.address()).connect_lazy();
+    let mut responses = open(channel, &path, header, request.encode_to_vec().into()).await?;
+    responses.message().await
 }
 
 #[test]
@@ -429,4 +430,165 @@ fn rest_reads_are_recorded_and_long_lists_keep_their_bounds() {
     call(&node, "", "KV/Range", r#"key: "s/" range_end: "s0""#).unwrap();
     let more = json!({ "count": 44, "first": "s/256", "last": "s/299" });
     await_line(&node, "reads.log", &json!({ "more_reads": more }));
+}
+
+#[test]
+fn failed_reads_are_recorded_unless_they_were_denied() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    audit_reads(&node);
+    node.put("s/db", "hunter2");
+    let compare = r#"compare { target: VALUE key: "s/db" value: "hunter2" }"#;
+    let future = r#"success { request_range { key: "other" revision: 999 } }"#;
+    let no_lease = r#"success { request_put { key: "other" lease: 7 } }"#;
+    let list = r#"key: "s/db" range_end: "s/dc" revision: 999"#;
+    let cases = [
+        ("KV/Txn", format!("{compare} {future}"), "future_revision"),
+        ("KV/Txn", format!("{compare} {no_lease}"), "lease_not_found"),
+        (
+            "KV/Put",
+            r#"key: "s/db" lease: 7 prev_kv: true"#.to_owned(),
+            "lease_not_found",
+        ),
+        (
+            "KV/Range",
+            r#"key: "s/db" revision: 999"#.to_owned(),
+            "future_revision",
+        ),
+        ("KV/Range", list.to_owned(), "future_revision"),
+        ("KV/RangeStream", list.to_owned(), "future_revision"),
+    ];
+    for (count, (method, request, result)) in cases.iter().enumerate() {
+        // Neither of these asks for an audited value.
+        call(&node, "", "KV/Range", &format!("{list} keys_only: true")).unwrap_err();
+        call(&node, "", "KV/Put", r#"key: "s/db" lease: 7"#).unwrap_err();
+        call(&node, "", method, request).unwrap_err();
+        let record = until(&format!("{method} {request} is recorded"), || {
+            recorded_reads(&node).get(count).cloned()
+        });
+        assert_eq!(record["action"], *method, "{request}");
+        assert_eq!(record["result"], *result, "{request}");
+        assert_eq!(record["reads"][0]["examined"], "s/db", "{request}");
+    }
+
+    node.enable_auth();
+    let token = authenticate(&node.address(), "app", "app").unwrap();
+    call(&node, &token, "KV/Txn", &cases[1].1).unwrap_err();
+    let root = authenticate(&node.address(), "root", "root").unwrap();
+    let body = json!({
+        "compare": [{ "key": "cy9kYg==", "target": "VALUE", "result": "GREATER", "value": "YQ==" }],
+        "success": [{ "request_range": { "key": "YQ==", "revision": 999 } }],
+    });
+    let header = format!("authorization: {root}");
+    http_with(
+        &node.address(),
+        "POST /v3/kv/txn",
+        &[&header],
+        &body.to_string(),
+    );
+    await_line(
+        &node,
+        "reads.log",
+        &json!({ "user": "root", "result": "future_revision" }),
+    );
+    assert_eq!(recorded_reads(&node).len(), cases.len() + 1);
+}
+
+#[test]
+fn result_of_an_abandoned_change_is_recorded_under_the_key_that_it_read() {
+    let world = World::new();
+    let nodes = world.cluster(2, "");
+    let leader = await_leader(&nodes);
+    let (node, follower) = (&nodes[leader], &nodes[1 - leader]);
+    audit_reads(node);
+    node.put("s/db", "hunter2");
+    let change = |key: &str| {
+        let text = format!(r#"key: "{key}" set_if_absent: "a""#);
+        let id = ("hstore-request", "abc-1-1-0");
+        async move { send(node, id, "Functions/Change", &text).await }
+    };
+
+    // The leader logs the change, and the caller disconnects before it is committed.
+    let wal = || {
+        let files = files_under(&node.data.join("wal")).into_iter();
+        let bytes: Vec<u8> = files
+            .flat_map(|it| fs::read(it).unwrap_or_default())
+            .collect();
+        bytes.windows(4).filter(|it| it == b"s/db").count()
+    };
+    let before = wal();
+    follower.pause(true);
+    runtime().block_on(async {
+        let attempt = tokio::time::timeout(Duration::from_millis(300), change("s/db"));
+        assert!(!matches!(attempt.await, Ok(Ok(_))));
+    });
+    follower.pause(false);
+    wait_for("the change is in the log", || wal() > before);
+
+    let response = until("the repetition succeeds", || {
+        runtime().block_on(change("public")).ok()?
+    });
+    assert_contains(&String::from_utf8_lossy(&response), "hunter2");
+    let reads = json!([{ "examined": "s/db" }]);
+    await_line(
+        node,
+        "reads.log",
+        &json!({ "result": "outcome_unknown", "reads": reads }),
+    );
+}
+
+#[test]
+fn compactions_and_range_deletes_are_recorded_by_default_in_a_file_of_their_own() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.enable_auth();
+    let token = authenticate(&node.address(), "app", "app").unwrap();
+    let header = format!("authorization: {token}");
+    let range = |name: &str| format!(r#"key: "app/{name}/" range_end: "app/{name}0""#);
+    for name in ["one", "grpc", "txn", "rest", "skipped"] {
+        call(&node, &token, "KV/Put", &format!(r#"key: "app/{name}/k""#)).unwrap();
+    }
+    // None of these removes a range of keys.
+    call(&node, &token, "KV/DeleteRange", r#"key: "app/one/k""#).unwrap();
+    call(&node, &token, "KV/DeleteRange", &range("empty")).unwrap();
+    call(
+        &node,
+        &token,
+        "KV/DeleteRange",
+        r#"key: "a" range_end: "z""#,
+    )
+    .unwrap_err();
+
+    call(&node, &token, "KV/DeleteRange", &range("grpc")).unwrap();
+    let txn = format!(
+        "success {{ request_txn {{ success {{ request_delete_range {{ {} }} }} }} }} \
+         failure {{ request_delete_range {{ {} }} }}",
+        range("txn"),
+        range("skipped")
+    );
+    call(&node, &token, "KV/Txn", &txn).unwrap();
+    let rest = http_with(
+        &node.address(),
+        "DELETE /read/app/rest/?prefix=true",
+        &[&header],
+        "",
+    );
+    assert_eq!(rest.0, 200, "{}", rest.1);
+    node.cli_as("root", "compact 3").ok();
+
+    let compaction =
+        json!({ "user": "root", "action": "KV/Compact", "request": { "revision": "3" } });
+    await_line(&node, "deletes.log", &compaction);
+    for name in ["grpc", "txn", "rest"] {
+        let writes =
+            json!([{ "delete": format!("app/{name}/"), "range_end": format!("app/{name}0") }]);
+        await_line(
+            &node,
+            "deletes.log",
+            &json!({ "user": "app", "writes": writes }),
+        );
+    }
+    let read = |file: &str| fs::read_to_string(node.data.join("audit").join(file)).unwrap();
+    assert_eq!(read("deletes.log").lines().count(), 4);
+    assert!(!read("changes.log").contains("KV/"));
 }

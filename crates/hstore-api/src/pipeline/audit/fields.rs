@@ -38,6 +38,7 @@ const RECORDED: &[&str] = &[
     "request_put",
     "request_range",
     "request_txn",
+    "revision",
     "role",
     "serial",
     "success",

@@ -19,7 +19,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 /// The file names, indexed by [`Kind`].
-const NAMES: [&str; 4] = ["access.log", "changes.log", "writes.log", "reads.log"];
+const NAMES: [&str; 5] = [
+    "access.log",
+    "changes.log",
+    "deletes.log",
+    "writes.log",
+    "reads.log",
+];
 
 /// The current file of a kind and its rotated predecessors.
 const FILES_PER_KIND: u64 = 4;
@@ -37,6 +43,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum Kind {
     Access,
     Changes,
+    /// Compactions and range deletes, which applications make routinely.
+    Deletes,
     Writes,
     Reads,
 }
@@ -284,7 +292,7 @@ mod tests {
     #[tokio::test]
     async fn flood_of_one_kind_is_bounded_and_spares_the_others() {
         let dir = tempfile::tempdir().unwrap();
-        let log = AuditLog::start(dir.path().to_owned(), 16_000);
+        let log = AuditLog::start(dir.path().to_owned(), 20_000);
         log.write(Kind::Changes, &[("action", "kept".into())], &Map::new());
         for number in 0..500 {
             log.write(Kind::Writes, &[("number", number.into())], &Map::new());

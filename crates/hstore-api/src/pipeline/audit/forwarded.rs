@@ -72,17 +72,17 @@ impl Drop for ForwardedCall {
             return;
         };
         // Health checks list the alarms, which only the request would tell from a change.
-        let is_wanted =
-            !matches!(audit, Audit::Denials | Audit::Alarm) || self.error.is_some_and(is_denial);
+        let is_wanted = audit.records_every_call() && audit != Audit::Alarm
+            || self.error.is_some_and(is_denial);
         // Any failure may come from a caller without credentials.
         if !is_wanted || self.error.is_some() && !self.log.admit_failure() {
             return;
         }
-        let is_change = self.error.is_none() && audit != Audit::Login;
-        let kind = if is_change {
-            Kind::Changes
-        } else {
-            Kind::Access
+        let kind = match audit {
+            _ if self.error.is_some() => Kind::Access,
+            Audit::Login => Kind::Access,
+            Audit::Compact => Kind::Deletes,
+            _ => Kind::Changes,
         };
         let mut details = Map::from_iter([("forwarded_to".to_owned(), "etcd".into())]);
         if let Access::User(name) = &self.access {

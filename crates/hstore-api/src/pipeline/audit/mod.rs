@@ -1,10 +1,10 @@
-//! The audit log: one JSON line for each login, denial and administrative change that this node
-//! handles, and for the writes and reads of chosen prefixes.
+//! The audit log: one JSON line for each login, denial, administrative change, compaction and range
+//! delete that this node handles, and for the writes and reads of chosen prefixes.
 //!
 //! Invariants:
 //! - No line holds a password, a token, a private key or a value.
-//! - Changes, access, writes and reads have files of their own, so a flood of one kind cannot push out
-//!   another. Failures, which need no credentials, are also limited in rate.
+//! - Changes, access, deletes, writes and reads have files of their own, so a flood of one kind
+//!   cannot push out another. Failures, which need no credentials, are also limited in rate.
 //! - Records that are left out are counted in the next line of their file.
 
 mod denials;
@@ -104,8 +104,16 @@ impl Auditor {
         let is_set = |setting| Prefixes::of(self.settings.borrow().options(), setting).is_some();
         let has_reads =
             method.reads != Reads::Nothing && (method.is_long() || is_set(&AUDIT_READ_PREFIXES));
-        (has_reads || is_set(&AUDIT_PREFIXES))
-            .then(|| CallAuditor(Box::new((Arc::clone(self), method, principal.clone()))))
+        (has_reads || is_set(&AUDIT_PREFIXES)).then(|| self.follow(method, principal))
+    }
+
+    /// Returns the auditor of a call that may have something to record under any settings.
+    pub(crate) fn follow(
+        self: &Arc<Auditor>,
+        method: &'static Method,
+        principal: &Principal,
+    ) -> CallAuditor {
+        CallAuditor(Box::new((Arc::clone(self), method, principal.clone())))
     }
 
     /// Records a call that ends the process, and waits for the line to be written.
@@ -150,7 +158,10 @@ impl Auditor {
             method,
             token: token_header(headers).cloned(),
             // The call may end the credentials that it uses.
-            recorded: (method.audit != Audit::Denials).then(|| self.principal(headers)),
+            recorded: method
+                .audit
+                .records_every_call()
+                .then(|| self.principal(headers)),
             request: Arc::default(),
         }
     }
@@ -338,6 +349,8 @@ impl PendingCall {
         }
         let kind = if is_failure || audit == Audit::Login {
             Kind::Access
+        } else if audit == Audit::Compact {
+            Kind::Deletes
         } else {
             Kind::Changes
         };

@@ -1,4 +1,4 @@
-//! Records the writes that touch `audit-prefixes`.
+//! Records the writes that touch `audit-prefixes`, and the deletes of any range.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use super::fields::{range, text};
 use super::files::Kind;
 use super::prefixes::Prefixes;
-use super::reads::{Read, compared_by};
+use super::reads::{PendingRead, ReadKeys};
 use super::{AuditLog, CallAuditor, ITEMS_MAX, OK};
 
 /// A write that has been submitted. If it is dropped, its result is recorded as unknown.
@@ -25,8 +25,7 @@ pub(crate) struct PendingWrite {
     auditor: CallAuditor,
     /// `None` once the write has been recorded.
     writes: Option<Writes>,
-    /// The keys whose values decide the result.
-    compared: Vec<KeyRange>,
+    read: PendingRead,
 }
 
 /// The writes of a command, without their values.
@@ -41,25 +40,29 @@ enum Writes {
 impl CallAuditor {
     /// Starts to follow a command, if it concerns keys.
     pub(crate) fn begin_command(self, command: &Command) -> Option<PendingWrite> {
-        let (writes, compared) = match command.without_options() {
-            Command::Put(put) => (Writes::Put(put.key.clone()), Vec::new()),
-            Command::Delete(delete) => (Writes::Delete(delete.keys.clone()), Vec::new()),
-            Command::Txn(txn) => (Writes::of_txn(txn), compared_by(txn)),
+        let (writes, reads) = match command.without_options() {
+            Command::Put(put) => (Writes::Put(put.key.clone()), ReadKeys::of_put(put)),
+            Command::Delete(delete) => (
+                Writes::Delete(delete.keys.clone()),
+                ReadKeys::of_delete(delete),
+            ),
+            Command::Txn(txn) => (Writes::of_txn(txn), ReadKeys::of_txn(txn)),
             _ => return None,
         };
-        Some(self.begin(writes, compared))
+        Some(self.begin(writes, reads))
     }
 
     /// Starts to follow a change of `key`.
     pub(crate) fn begin_change(self, key: Bytes) -> PendingWrite {
-        self.begin(Writes::Put(key.clone()), vec![KeyRange::One(key)])
+        let reads = ReadKeys::examined(KeyRange::One(key.clone()));
+        self.begin(Writes::Put(key), reads)
     }
 
-    fn begin(self, writes: Writes, compared: Vec<KeyRange>) -> PendingWrite {
+    fn begin(self, writes: Writes, reads: ReadKeys) -> PendingWrite {
         PendingWrite {
+            read: PendingRead::begin(Some(&self), || reads),
             auditor: self,
             writes: Some(writes),
-            compared,
         }
     }
 }
@@ -67,22 +70,23 @@ impl CallAuditor {
 impl PendingWrite {
     /// Records an applied command. `reply` tells which branches of a transaction ran.
     pub(crate) fn applied(mut self, revision: Revision, reply: &Reply) {
-        self.auditor.replied(reply, &self.compared);
+        self.read.replied(reply);
         self.record(OK, Some(revision), Some(reply));
     }
 
     /// Records a change whose function has run, and has written the key at `revision` or not at all.
     /// Even its failure tells something about the value.
     pub(crate) fn evaluated(mut self, revision: Option<Revision>) {
-        self.auditor.read(self.compared.iter().map(Read::Examined));
+        self.read.succeeded([]);
         match revision {
             Some(revision) => self.record(OK, Some(revision), None),
             None => self.writes = None,
         }
     }
 
-    /// Records a failed write, unless it cannot have been applied.
+    /// Records the reads of a failed command, and its writes unless they cannot have been applied.
     pub(crate) fn failed(mut self, code: ErrorCode) {
+        self.read.failed_with(code);
         if code.definitely_not_applied() {
             self.writes = None;
         }
@@ -94,15 +98,25 @@ impl PendingWrite {
         };
         let (auditor, method, principal) = &*self.auditor.0;
         let options = Arc::clone(auditor.settings.borrow().options());
-        let mut found = Vec::new();
-        if let Some(prefixes) = Prefixes::of(&options, &AUDIT_PREFIXES) {
-            writes.collect(prefixes, reply, &mut found);
+        let prefixes = Prefixes::of(&options, &AUDIT_PREFIXES);
+        let mut audited = Vec::new();
+        let mut range_deletes = Vec::new();
+        writes.visit(reply, &mut |write, reply| {
+            if prefixes.is_some_and(|prefixes| write.touches(prefixes)) {
+                audited.push(write);
+            }
+            // Deletes without effect would only push out the others.
+            let is_empty = matches!(reply, Some(Reply::Delete { deleted: 0, .. }));
+            if matches!(write, Writes::Delete(keys) if !keys.is_one()) && !is_empty {
+                range_deletes.push(write);
+            }
+        });
+        for (kind, found) in [(Kind::Writes, audited), (Kind::Deletes, range_deletes)] {
+            if !found.is_empty() {
+                let details = details(revision, found.len(), found.into_iter());
+                auditor.record(kind, principal, method.path, result, details);
+            }
         }
-        if found.is_empty() {
-            return;
-        }
-        let details = details(revision, found.len(), found.into_iter());
-        auditor.record(Kind::Writes, principal, method.path, result, details);
     }
 }
 
@@ -177,30 +191,29 @@ impl Writes {
         )
     }
 
-    /// Finds the writes that touch `prefixes`. Without a reply, those of both branches count.
-    fn collect<'a>(
-        &'a self,
-        prefixes: Prefixes<'_>,
-        reply: Option<&Reply>,
-        found: &mut Vec<&'a Writes>,
-    ) {
+    /// Visits each operation that ran, with its reply. Without a reply, both branches count.
+    fn visit<'a>(&'a self, reply: Option<&Reply>, on: &mut impl FnMut(&'a Writes, Option<&Reply>)) {
         match (self, reply) {
             (Writes::Txn(then, otherwise), Some(Reply::Txn { succeeded, replies })) => {
-                for (writes, reply) in if *succeeded { then } else { otherwise }
-                    .iter()
-                    .zip(replies)
-                {
-                    writes.collect(prefixes, Some(reply), found);
+                let branch = if *succeeded { then } else { otherwise };
+                for (writes, reply) in branch.iter().zip(replies) {
+                    writes.visit(Some(reply), on);
                 }
             }
             (Writes::Txn(then, otherwise), _) => {
                 for writes in then.iter().chain(otherwise) {
-                    writes.collect(prefixes, None, found);
+                    writes.visit(None, on);
                 }
             }
-            (Writes::Put(key), _) if prefixes.contain(key) => found.push(self),
-            (Writes::Delete(keys), _) if prefixes.overlap(keys) => found.push(self),
-            (Writes::None | Writes::Put(_) | Writes::Delete(_), _) => {}
+            (Writes::None | Writes::Put(_) | Writes::Delete(_), _) => on(self, reply),
+        }
+    }
+
+    fn touches(&self, prefixes: Prefixes<'_>) -> bool {
+        match self {
+            Writes::Put(key) => prefixes.contain(key),
+            Writes::Delete(keys) => prefixes.overlap(keys),
+            Writes::None | Writes::Txn(..) => false,
         }
     }
 

@@ -28,7 +28,7 @@ use super::render;
 use crate::errors::node_error;
 use crate::pipeline::admit::learner;
 use crate::pipeline::admit::response::{SMALL_BYTES, permit};
-use crate::pipeline::audit::reads::{Read, compared_by, sorted_by_value};
+use crate::pipeline::audit::reads::{Read, ReadKeys};
 use crate::pipeline::call::{CallContext, RpcResult};
 use crate::pipeline::write::{propose, result_of};
 
@@ -55,16 +55,19 @@ impl KvService {
         txn: Txn,
         permit: Arc<ResponsePermit>,
     ) -> Result<(ResponseHeader, Reply), Status> {
-        let audit = call.auditor.map(|auditor| (auditor, compared_by(&txn)));
+        let mut audit = call.begin_read(|| ReadKeys::of_txn(&txn));
         let read = self
             .node
             .read_txn(&call.principal, txn, call.deadline, &permit)
             .await;
-        let (header, result) = result_of(read.map_err(node_error)?)?;
-        let reply = result.map_err(|refusal| status::refused(&refusal))?;
-        if let Some((auditor, compared)) = audit {
-            auditor.replied(&reply, &compared);
-        }
+        let (header, result) = read
+            .map_err(node_error)
+            .and_then(result_of)
+            .inspect_err(|error| audit.failed(error))?;
+        let reply = result
+            .map_err(|refusal| status::refused(&refusal))
+            .inspect_err(|error| audit.failed(error))?;
+        audit.replied(&reply);
         Ok((render::header(header), reply))
     }
 
@@ -92,19 +95,24 @@ impl KvService {
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<RangeResponse, Status> {
         let (range, consistency) = self.parse_range(&call, request)?;
+        let mut audit = call.begin_read(|| ReadKeys::of_range(&range));
         if let Some(permit) = &permit {
             let response = self
                 .read_range(&call, range.clone(), consistency, None)
-                .await?;
+                .await
+                .inspect_err(|error| audit.failed(error))?;
             // The request size limit bounds a single value, so it is never too large.
             let bytes = response.kvs.first().map_or(0, |pair| pair.value.len());
             if bytes <= SMALL_BYTES || permit.take(bytes) || permit.exceeded_limit().is_some() {
-                call.audit(response.kvs.iter().filter_map(Read::of_pair));
+                audit.succeeded(response.kvs.iter().filter_map(Read::of_pair));
                 return Ok(response);
             }
         }
-        let response = self.read_range(&call, range, consistency, permit).await?;
-        call.audit(response.kvs.iter().filter_map(Read::of_pair));
+        let response = self
+            .read_range(&call, range, consistency, permit)
+            .await
+            .inspect_err(|error| audit.failed(error))?;
+        audit.succeeded(response.kvs.iter().filter_map(Read::of_pair));
         Ok(response)
     }
 
@@ -115,17 +123,19 @@ impl KvService {
         permit: Arc<ResponsePermit>,
     ) -> RpcResult<RangeResponse> {
         let (range, consistency) = self.parse_range(&call, request)?;
-        let sorted = sorted_by_value(&range);
+        let mut audit = call.begin_read(|| ReadKeys::of_range(&range));
         let read = self
             .node
             .list(&call.principal, range, consistency, call.deadline, &permit);
         let (header, result) = read
             .await
-            .map_err(|error| read_error(error, Some(&permit)))?;
-        let list = result.map_err(|refusal| status::refused_command(&refusal))?;
+            .map_err(|error| read_error(error, Some(&permit)))
+            .inspect_err(|error| audit.failed(error))?;
+        let list = result
+            .map_err(|refusal| status::refused_command(&refusal))
+            .inspect_err(|error| audit.failed(error))?;
         let returned = list.records().filter(|(_, value_bytes)| *value_bytes > 0);
-        let returned = returned.map(|(it, _)| Read::Returned(&it.key, it.meta.mod_revision));
-        call.audit(returned.chain(sorted.as_ref().map(Read::Examined)));
+        audit.succeeded(returned.map(|(it, _)| Read(&it.key, it.meta.mod_revision)));
         list::respond(render::header(header), list)
     }
 

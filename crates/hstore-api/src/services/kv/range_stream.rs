@@ -40,7 +40,7 @@ use crate::errors::node_error;
 use crate::framing::{self, ok_trailers};
 use crate::memory::{Charge, Purpose};
 use crate::pipeline::audit::CallAuditor;
-use crate::pipeline::audit::reads::{Read, sorted_by_value};
+use crate::pipeline::audit::reads::{Read, ReadKeys};
 use crate::pipeline::call::{CallContext, RpcResult, connection};
 use crate::pipeline::meter::call_metrics::ReadsStore;
 use crate::pipeline::stream_guard::error_trailers;
@@ -84,6 +84,7 @@ pub(crate) async fn start(
     } else {
         Consistency::Linearizable
     };
+    let mut audit = call.begin_read(|| ReadKeys::of_range(&range));
     let mut reader = RangeReader {
         node: node.clone(),
         principal: call.principal,
@@ -98,7 +99,13 @@ pub(crate) async fn start(
         consistency,
         range,
     };
-    let (unread, first) = (reader.clone(), reader.next().await?);
+    let unread = reader.clone();
+    let first = reader
+        .next()
+        .await
+        .inspect_err(|error| audit.failed(error))?;
+    // The values are recorded with their chunks.
+    audit.succeeded([]);
     // The first chunk waits for the client's flow-control window, without a time limit.
     let bytes = first.response.encoded_len();
     let (first, reader) = if bytes <= KEPT_BYTES_MAX && charge.grow(bytes).is_ok() {
@@ -184,9 +191,7 @@ impl RangeReader {
     /// Audits and encodes a chunk, and holds `charge` until it has been sent.
     fn frame(&self, response: RangeResponse, charge: impl Send + 'static) -> Frame<Bytes> {
         if let Some(auditor) = &self.auditor {
-            let sorted = sorted_by_value(&self.range);
-            let returned = response.kvs.iter().filter_map(Read::of_pair);
-            auditor.read(returned.chain(sorted.as_ref().map(Read::Examined)));
+            auditor.read(response.kvs.iter().filter_map(Read::of_pair));
         }
         let range_response = Some(response);
         let message = framing::framed(&RangeStreamResponse { range_response });
