@@ -89,7 +89,7 @@ pub use raft::CommittedEntry;
 pub use raft::{FOLLOWER_COMMIT, entry_times, is_vote_outdated};
 pub use raft::{Replay, ReplayError, ReplayTarget, encoded_proposals, without_signing_keys};
 pub use read::response_budget::ResponsePermit;
-pub use repair::{RepairConfig, ScrubStatus};
+pub use repair::{RepairConfig, ScrubStatus, record_etcd_wal_dir};
 #[doc(hidden)]
 pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;

@@ -5,7 +5,7 @@
 //! - Whatever may still hold such a value afterward is reported.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hstore_storage::disk::Disk;
@@ -13,7 +13,7 @@ use hstore_storage::wal::Wal;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
-use super::{Obstacle, POLL, supersede};
+use super::{Obstacle, POLL, copies, supersede};
 use crate::background::checkpoints::Purge;
 
 /// How long to wait until a file is no longer in use.
@@ -22,11 +22,8 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 /// How long the followers get to fetch the entries before they are purged.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
 
-/// The directories that hold the node's current data, each of which may be a mount point.
-const DATA_DIRS: [&str; 3] = ["wal", "snapshots", "store"];
-
-/// The directories that never hold values.
-const OTHER_DIRS: [&str; 4] = ["audit", "tls", "member", "lost+found"];
+/// The cluster option with the location of the continuous backup.
+const BACKUP: &str = "backup";
 
 /// Returns the places that may still hold a compacted value. A compaction pass must have finished.
 pub(super) async fn run(context: &Context) -> Vec<String> {
@@ -41,14 +38,15 @@ pub(super) async fn run(context: &Context) -> Vec<String> {
         .filter_map(|(place, result)| Some(format!("{place}: {}; erase again", result.err()?)));
     let mut remaining: Vec<String> = failures.collect();
     let dir = &context.local.config.data_dir;
-    match inspect(context, set_aside_files).await {
-        Ok(names) => remaining.extend(names.iter().map(|name| {
-            let path = dir.join(name);
-            format!(
-                "{} was set aside, and is not in use; delete it",
-                path.display()
-            )
-        })),
+    let backup = context
+        .consensus
+        .store()
+        .options()
+        .get(BACKUP)
+        .map(PathBuf::from);
+    let find = move |disk: &dyn Disk, dir: &Path| copies::find(disk, dir, backup.as_deref());
+    match inspect(context, find).await {
+        Ok(places) => remaining.extend(places),
         Err(error) => remaining.push(format!("cannot list {}: {error}", dir.display())),
     }
     remaining
@@ -114,22 +112,6 @@ async fn rewrite_engine(context: &Context) -> Result<(), Obstacle> {
         Ok(context.state.run(rewrite).await??)
     };
     wait_until(WAIT_MAX, Obstacle::StoreBusy, is_done).await
-}
-
-/// Lists what repairs, recoveries and takeovers have kept. Any unknown directory counts.
-fn set_aside_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
-    let has_files = |path: &Path| disk.list(path).is_ok_and(|names| !names.is_empty());
-    let mut found = Vec::new();
-    for name in disk.list(dir)? {
-        if DATA_DIRS.contains(&name.as_str()) {
-            let mut inner = disk.list(&dir.join(&name))?;
-            inner.retain(|it| it.starts_with("replaced-") || it.strip_suffix(".torn").is_some());
-            found.extend(inner.iter().map(|it| format!("{name}/{it}")));
-        } else if !OTHER_DIRS.contains(&name.as_str()) && has_files(&dir.join(&name)) {
-            found.push(name);
-        }
-    }
-    Ok(found)
 }
 
 /// Runs a blocking look at the data directory.
