@@ -1,12 +1,14 @@
 //! The input and the result of running a server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_client::Dial;
 use hstore_runtime::data_dir::StartMode;
 use hstore_storage::disk::Disk;
+use hstore_storage::os::OsDisk;
+use hstore_term::{CommandError, IoContext as _};
 use hstore_tls::JoinToken;
 
 use super::formation_record::Listed;
@@ -53,6 +55,18 @@ pub(crate) struct EtcdStart {
     pub(crate) is_joining: bool,
     pub(crate) forces_new_cluster: bool,
     pub(crate) wal_dir: Option<PathBuf>,
+}
+
+impl EtcdStart {
+    /// Tells later erasures in `data` where etcd's log is.
+    pub(super) fn record_wal_dir(&self, data: &Path) -> Result<(), CommandError> {
+        let Some(dir) = &self.wal_dir else {
+            return Ok(());
+        };
+        std::path::absolute(dir)
+            .and_then(|dir| hstore_node::record_etcd_wal_dir(&OsDisk::new(), data, &dir))
+            .io_context(format!("cannot record --wal-dir in {}", data.display()))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -92,8 +92,9 @@ pub(super) async fn start(
         mut certificates,
         is_new,
     } = Box::pin(admission.run(decision, &mut record)).await?;
-    if options.etcd.is_some() {
+    if let Some(etcd) = &options.etcd {
         member_marker::write(&data)?;
+        etcd.record_wal_dir(&data)?;
     }
     let initial_voters = admission.initial_voters()?;
 
