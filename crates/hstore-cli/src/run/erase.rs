@@ -1,8 +1,13 @@
 //! `compact --erase`: makes every member remove the compacted values from its files.
+//!
+//! Invariant: the command succeeds only if it has erased every member that it saw at any time, and
+//! has listed the members again after the last one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hstore_client::dns::await_lookup;
+use hstore_client::v1::ClusterDescription;
 use hstore_client::{Client, Error, ErrorCode, KeyRange, MemberRef, Read, Revision};
 use tokio::time::sleep;
 
@@ -19,18 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(context: &Context, revision: Revision) -> Result<Data, Failure> {
-    let cluster = context.client.describe().await?;
-    let mut members = context.client.members_of(&cluster).await;
-    // The leader comes first, because a snapshot that it sends may contain compacted values.
-    members.sort_by_key(|member| member.node.is_none_or(|node| node.0 != cluster.leader));
-    let mut rows = Vec::new();
-    for member in members {
-        let remaining = erase(&context.client, &member, revision).await;
-        rows.push(ErasureRow {
-            remaining: remaining.unwrap_or_else(|error| vec![format!("all files: {error}")]),
-            name: member.name,
-        });
-    }
+    let rows = erase_all(&context.client, revision).await?;
     render::note(context.view.format, &outside_note(&context.client).await);
     let is_complete = rows.iter().all(|row| row.remaining.is_empty());
     let revision = revision.0;
@@ -43,6 +37,73 @@ pub(super) async fn run(context: &Context, revision: Revision) -> Result<Data, F
         "some files may still hold the values; deal with them, and run `compact {revision} --erase`"
     );
     Err(Failure::with_code(ErrorCode::Partial, &message))
+}
+
+/// Erases one member after another. A member that joins meanwhile receives the values from one that
+/// still has them, so it is erased too.
+async fn erase_all(client: &Client, revision: Revision) -> Result<Vec<ErasureRow>, Error> {
+    let mut schedule = Schedule::default();
+    let mut members = BTreeMap::new();
+    let mut rows = BTreeMap::new();
+    let mut view = Ok(client.describe().await?);
+    loop {
+        if let Ok(view) = &view {
+            let current = client.members_of(view).await.into_iter();
+            members.extend(current.filter_map(|member| Some((member.node?.0, member))));
+            schedule.observe(members.keys().copied(), view.leader);
+        }
+        let Some(id) = schedule.take_next() else {
+            break;
+        };
+        let member = &members[&id];
+        let remaining = erase(client, member, revision).await;
+        let row = ErasureRow {
+            remaining: remaining.unwrap_or_else(|error| vec![format!("all files: {error}")]),
+            name: member.name.clone(),
+        };
+        rows.insert(id, row);
+        view = current_view(client).await;
+    }
+    let unknown = view.err().map(|error| ErasureRow {
+        name: "new members".to_owned(),
+        remaining: vec![format!("cannot list the members: {error}")],
+    });
+    Ok(rows.into_values().chain(unknown).collect())
+}
+
+/// Decides the order of the members, by their IDs.
+#[derive(Default)]
+struct Schedule {
+    /// The members that have had a turn.
+    visited: BTreeSet<u64>,
+    pending: BTreeSet<u64>,
+    leader: u64,
+}
+
+impl Schedule {
+    fn observe(&mut self, members: impl Iterator<Item = u64>, leader: u64) {
+        self.pending
+            .extend(members.filter(|id| !self.visited.contains(id)));
+        if self.pending.contains(&leader) && !self.visited.contains(&leader) {
+            // A new leader that still has the values may send them to the earlier members.
+            self.pending.extend(&self.visited);
+        }
+        self.leader = leader;
+    }
+
+    /// The leader comes first, because a snapshot that it sends may contain compacted values.
+    fn take_next(&mut self) -> Option<u64> {
+        let leader = self.pending.take(&self.leader);
+        let next = leader.or_else(|| self.pending.pop_first())?;
+        self.visited.insert(next);
+        Some(next)
+    }
+}
+
+/// Describes the cluster once the responding member has applied every committed change.
+async fn current_view(client: &Client) -> Result<ClusterDescription, Error> {
+    probe(client).await?;
+    client.describe().await
 }
 
 async fn erase(
@@ -96,4 +157,30 @@ async fn outside_note(client: &Client) -> String {
         },
     );
     format!("{backup}, saved snapshots and the disks of former members still hold the values")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_comes_first_and_a_new_one_makes_the_earlier_members_repeat() {
+        // The number of members and the leader before each turn. The last pair stays.
+        let table = [
+            (&[(3, 2)][..], &[2, 1, 3][..]),
+            (&[(3, 0)], &[1, 2, 3]),
+            (&[(1, 1), (2, 1), (3, 1)], &[1, 2, 3]),
+            (&[(3, 1), (3, 1), (3, 2)], &[1, 2, 3]),
+            (&[(3, 1), (3, 1), (3, 3)], &[1, 2, 3, 1, 2]),
+        ];
+        for (views, expected) in table {
+            let mut schedule = Schedule::default();
+            let turns = (0..10_usize).map_while(|turn| {
+                let (count, leader) = views[turn.min(views.len() - 1)];
+                schedule.observe(1..=count, leader);
+                schedule.take_next()
+            });
+            assert_eq!(turns.collect::<Vec<_>>(), expected, "{views:?}");
+        }
+    }
 }

@@ -1,11 +1,14 @@
 //! `compact --erase`, checked by a search of every file.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::distr::{Alphanumeric, SampleString as _};
 
+use crate::etcd_mode::{await_value, client};
+use crate::formation::{Members, put};
 use crate::harness::*;
 
 /// Returns a value that compression leaves as it is.
@@ -165,4 +168,108 @@ fn erasure_continues_after_a_member_that_dies_meanwhile() {
         &format!("{}  not erased: all files", nodes[leader].name),
     );
     assert_eq!(output.matches("  erased").count(), 2, "{output}");
+}
+
+#[test]
+fn member_that_joins_meanwhile_is_erased_too() {
+    let world = World::new();
+    let first = world.start("n1", "");
+    // A backup that cannot be written holds the log, and so delays the erasure.
+    let location = world.file("file", b"").join("backup");
+    first.cli(format!("config set backup {}", location.display()));
+    let value = random_text(24);
+    first.put("secret", value.clone());
+    first.cli("delete secret").ok();
+    let mut erase = world.spawn("erase", &mut first.cli_command("compact --erase"));
+    wait_for("the first member has begun a new WAL file", || {
+        let files = files_under(&first.data.join("wal")).into_iter();
+        let logs = files.filter(|it| it.extension().is_some_and(|it| it == "wal"));
+        logs.count() > 1
+    });
+    let second = world.join("n2", &first, "");
+    first.cli("config set backup off").ok();
+    assert_eq!(erase.await_exit(), 0, "{}", erase.output());
+    assert_contains(&erase.output(), "n2  erased");
+    assert_eq!(files_with(&second, &value), "");
+}
+
+#[test]
+fn wal_dir_of_etcd_is_named_until_its_log_is_gone() {
+    require!(probe(ETCD));
+    let world = World::new();
+    let mut members = Members {
+        flags: "--wal-dir etcd-log".to_owned(),
+        ..Members::of_kubeadm(&world)
+    };
+    let etcd = members.start_etcd(Path::new("etcd"), "a");
+    put(&world, "a", "k");
+    drop(etcd);
+    let log = world.path("etcd-log");
+    let files = files_under(&log);
+    let erase = || world.cli(format!("-h {} compact --erase", client(&world, "a")));
+
+    let node = members.start("a");
+    await_value(&world, "a", "k");
+    fs::remove_dir_all(world.data("a").join("before-hstore")).unwrap();
+    let first = erase();
+    drop(node);
+    members.flags.clear();
+    let _node = members.start("a");
+    await_value(&world, "a", "k");
+    for output in [first, erase()] {
+        output.failed(8, "partial");
+        assert_contains(&output.stdout, "etcd-log is etcd's --wal-dir");
+        assert!(!output.stdout.contains("delete it"), "{}", output.stdout);
+    }
+    assert_eq!(files_under(&log), files);
+    let record = fs::read_to_string(world.data("a").join("etcd-wal-dirs")).unwrap();
+    assert_eq!(
+        record,
+        format!("{}\n", log.canonicalize().unwrap().display())
+    );
+
+    for file in files {
+        fs::remove_file(file).unwrap();
+    }
+    erase().ok();
+}
+
+#[test]
+fn erasure_advises_deleting_only_what_hstore_set_aside() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    let backup = node.data.join("backup");
+    node.cli(format!("config set backup {}", backup.display()))
+        .ok();
+    wait_for("the backup has begun", || {
+        fs::read_dir(&backup).is_ok_and(|mut it| it.next().is_some())
+    });
+    let create = |file: &str| {
+        let path = node.data.join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "text").unwrap();
+    };
+    create("certs/peer/node.pem");
+    node.put("k", "v");
+    let output = node.cli("compact --erase");
+    output.stderr_has(backup.to_str().unwrap());
+    output.ok();
+
+    let table = [
+        ("before-reset-00ff", "was set aside"),
+        ("damaged", "was set aside"),
+        ("before-upgrade", "has unknown files"),
+        ("certs", "has unknown files"),
+        ("member/snap", "has unknown files"),
+    ];
+    for (dir, _) in table {
+        create(&format!("{dir}/db"));
+    }
+    let output = node.cli("compact --erase");
+    output.failed(8, "partial");
+    for (dir, text) in table {
+        assert_contains(&output.stdout, &format!("/{dir} {text}"));
+    }
+    assert_eq!(output.stdout.matches("not erased").count(), table.len());
+    assert_eq!(output.stdout.matches("delete it").count(), 2);
 }
