@@ -52,6 +52,11 @@ impl EtcdAuth {
         self.user.is_some()
     }
 
+    pub(super) fn has_token(&self) -> bool {
+        let token = self.token.0.lock();
+        token.unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// Returns whether `status` reports a missing or expired token and credentials are available.
     pub(super) fn needs_login(&self, status: &Status) -> bool {
         let is_token_error = match status.code() {

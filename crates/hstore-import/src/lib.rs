@@ -72,19 +72,28 @@ pub struct ImportSummary {
     pub later_revisions: i64,
 }
 
-/// Imports the etcd at `endpoints` and returns the finished data directory.
+/// Imports the etcd at `endpoints` and returns the finished data directory. Users are not copied,
+/// so reading etcd with credentials fails unless the caller accepts that with `disable_auth`.
 pub async fn run(
     endpoints: &[String],
     files: &TlsFiles,
     user: Option<AuthenticateRequest>,
     options: &DataDirOptions,
     cutover: Cutover,
+    disable_auth: bool,
 ) -> Result<(DataDirBuilder, ImportSummary), CommandError> {
     let mut stop = signal(SignalKind::interrupt())
         .map_err(|error| command_error!(Internal, "cannot handle SIGINT: {error}"))?;
     let mut progress = ImportProgress::new();
+    let connect = async {
+        let etcd = Etcd::connect(endpoints, files, user).await?;
+        if !disable_auth {
+            check_is_open(&etcd, files).await?;
+        }
+        Ok::<_, CommandError>(etcd)
+    };
     let etcd = tokio::select! {
-        etcd = Etcd::connect(endpoints, files, user) => etcd?,
+        etcd = connect => etcd?,
         _ = stop.recv() => return Err(interrupted("nothing was imported yet")),
     };
     if cutover == Cutover::Manual {
@@ -117,6 +126,24 @@ pub async fn run(
             Err(err)
         }
     }
+}
+
+/// Fails if the keys were read with credentials, which the imported node would not ask for.
+async fn check_is_open(etcd: &Etcd, files: &TlsFiles) -> Result<(), CommandError> {
+    etcd.status().await?;
+    if !etcd.has_logged_in() && files.identity.is_none() {
+        return Ok(());
+    }
+    Err(command_error!(
+        InvalidArgument,
+        "{} is read with credentials, but the imported data would have no users and no \
+         authentication; nothing was imported",
+        etcd.name
+    )
+    .hint(
+        "to keep the users, save a snapshot of etcd and run hstore-server restore\n\
+         otherwise pass --disable-auth, and start the node with --root-password-file",
+    ))
 }
 
 fn interrupted(detail: &str) -> CommandError {

@@ -112,6 +112,11 @@ impl Etcd {
         })
     }
 
+    /// Returns whether etcd has demanded a login, and accepted it.
+    pub(super) fn has_logged_in(&self) -> bool {
+        self.auth.has_token()
+    }
+
     pub(super) fn channel(&self) -> InterceptedService<Channel, SharedToken> {
         InterceptedService::new(self.channels.current(), self.auth.token.clone())
     }

@@ -33,6 +33,9 @@ pub(crate) struct ImportEtcd {
     pub(crate) key: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) target: NewDataDir,
+    /// Import from an etcd that needs credentials, although the copy has no authentication.
+    #[arg(long)]
+    pub(crate) disable_auth: bool,
     /// Finish as soon as etcd's current contents are imported.
     #[arg(long, conflicts_with = "until_idle")]
     pub(crate) once: bool,

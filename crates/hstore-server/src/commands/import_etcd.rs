@@ -21,8 +21,15 @@ pub(super) async fn run(import: &ImportEtcd, output: Output) -> Result<Exit, Com
         identity: import.cert.clone().zip(import.key.clone()),
     };
     let user = admin_credentials::cli_auth_request();
-    let (builder, imported) =
-        hstore_import::run(&import.endpoints, &files, user, &options, cutover).await?;
+    let (builder, imported) = hstore_import::run(
+        &import.endpoints,
+        &files,
+        user,
+        &options,
+        cutover,
+        import.disable_auth,
+    )
+    .await?;
     let data = output::path(&builder.data);
     if output.is_json() {
         output::print_line(json!({

@@ -239,7 +239,11 @@ fn import_with_authentication_requires_full_read_permission() {
         .stderr_has("--user NAME");
     import("--user root --password-file secret").failed(6, "authentication failed");
     import("--user plain --password-file secret").failed(6, "permission denied");
-    import("--user root --password-file toor").ok();
+    import("--user root --password-file toor")
+        .failed(2, "invalid_argument")
+        .stderr_has("--disable-auth");
+    assert!(!world.data("n1").exists());
+    import("--user root --password-file toor --disable-auth").ok();
     let node = world.start("n1", "");
     assert_eq!(get_all(&mut node.kv()).kvs, theirs.kvs);
 }

@@ -186,9 +186,10 @@ fn import_authenticates_with_a_client_certificate() {
     import(mismatched)
         .failed(1, "file_unusable")
         .stderr_has("certificate and key do not match");
+    import(&as_root).failed(2, "--disable-auth");
     assert!(!data.exists(), "a failed import leaves no files");
 
-    import(&as_root).ok();
+    import(&format!("{as_root} --disable-auth")).ok();
     let node = world.start("n1", "");
     let source = keys(&world, &endpoint, &as_root);
     let imported = keys(&world, &node.address(), "");
