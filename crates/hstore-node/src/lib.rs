@@ -91,7 +91,7 @@ pub use raft::{
     Replay, ReplayError, ReplayTarget, encoded_proposals, remove_keys, without_signing_keys,
 };
 pub use read::response_budget::ResponsePermit;
-pub use repair::{RepairConfig, ScrubStatus, record_etcd_wal_dir};
+pub use repair::{RepairConfig, SET_ASIDE_PREFIXES, ScrubStatus, record_etcd_wal_dir};
 #[doc(hidden)]
 pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;

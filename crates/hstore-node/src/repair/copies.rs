@@ -31,8 +31,9 @@ const SET_ASIDE: [&str; 5] = [
     "segments.tmp",
 ];
 
-/// Like [`SET_ASIDE`], but an ID follows.
-const SET_ASIDE_PREFIXES: [&str; 4] = [
+/// The prefixes of the directories in which hstore keeps the log, the snapshots and the store of a
+/// former member. An ID follows.
+pub const SET_ASIDE_PREFIXES: [&str; 4] = [
     "before-join-",
     "before-recovery-",
     "before-reset-",

@@ -33,7 +33,7 @@ use crate::status::Recovered;
 
 pub(crate) use compare::respond_with_digest;
 pub(crate) use context::Context;
-pub use copies::record_etcd_wal_dir;
+pub use copies::{SET_ASIDE_PREFIXES, record_etcd_wal_dir};
 pub(crate) use make_room::make_room_to_start;
 pub(crate) use segments::{repair_segments, respond_with_records};
 pub(crate) use spare::SpareLearner;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hstore_core::error::ErrorCode;
-use hstore_node::Identity;
+use hstore_node::{Identity, SET_ASIDE_PREFIXES};
 use hstore_runtime::data_dir::read_identity;
 use hstore_runtime::replay_target;
 use hstore_storage::os::OsDisk;
@@ -20,15 +20,6 @@ use super::security::certificates;
 
 /// Entrypoint scripts search the log for this text.
 pub(crate) const ETCD_LOG_LINE: &str = "the member has been permanently removed from the cluster";
-
-/// The prefixes of the directories in which hstore keeps the log, the snapshots and the store of a
-/// former member.
-const SET_ASIDE: [&str; 4] = [
-    "before-join-",
-    "before-recovery-",
-    "before-reset-",
-    "replaced-",
-];
 
 fn path(data: &Path, identity: &Identity) -> PathBuf {
     data.join(format!("removed-{}-{}", identity.cluster, identity.node))
@@ -149,7 +140,9 @@ fn fragments(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn is_set_aside(name: &str) -> bool {
-    SET_ASIDE.iter().any(|prefix| name.starts_with(prefix))
+    SET_ASIDE_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 /// Lists the matching entries of `dir`. A link leads to the operator's files, and is left out.

@@ -387,7 +387,7 @@ impl Holder<'_> {
         } else {
             "https"
         };
-        let url = format!("{scheme}://{}/kv/secret", cluster.voter.address());
+        let url = format!("{scheme}://{}/read/secret", cluster.voter.address());
         let mut curl = self
             .laptop
             .command("curl", &["-fs", "--noproxy", "*", &url]);

@@ -238,7 +238,7 @@ fn removal_of_the_keys_survives_a_kill_at_every_sync() {
         let revision = || {
             world
                 .server("recover --data data-n2 --dry-run --output json")
-                .json()["revision"]
+                .json()["last_revision"]
                 .clone()
         };
         assert_eq!(revision(), 2, "{nth}");

@@ -50,7 +50,7 @@ fn another_user_reaches_only_the_keys() {
     let world = World::new();
     let nodes = world.cluster(3, "");
     let (first, second) = (&nodes[0], nodes[1].record());
-    assert!(request(&world, first, "PUT /kv/k", "v").contains("revision"));
+    assert!(request(&world, first, "PUT /write/k", "v").contains("revision"));
 
     let backup = world.path("chosen");
     let setting = format!(r#"{{"cluster": {{"backup": "{}"}}}}"#, backup.display());
