@@ -37,7 +37,7 @@ jobs:
         run: find /unused -mindepth 2 -delete
       - uses: actions/checkout@v6
         with:
-          # The API check and the upgrade read the releases from the history.
+          # The upgrade tests read the previous release from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup

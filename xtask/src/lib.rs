@@ -14,7 +14,6 @@
 )]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
-mod api;
 pub mod baseline;
 mod code_size;
 mod dist;
@@ -64,8 +63,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", version)]
 enum Task {
-    /// Compile programs that use every item of each release's public API.
-    ApiCheck(api::Options),
     /// Show how much machine code each crate generates, which determines the build time.
     CodeSize(code_size::Options),
     /// Run the systemd unit, the images, the chart and the alerts in private namespaces. Needs root.
@@ -114,7 +111,6 @@ pub fn run() -> Result<()> {
         .iter()
         .map(|(task, _, summary)| Command::new(task).about(summary));
     match Task::from_arg_matches(&Task::command().subcommands(tools).get_matches())? {
-        Task::ApiCheck(options) => api::run(&options),
         Task::CodeSize(options) => code_size::run(&options),
         Task::DeployCheck(options) => dist::deploy::run(&options),
         Task::Dist(options) => dist::run(&options),

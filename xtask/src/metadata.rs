@@ -50,7 +50,6 @@ pub(crate) struct Package {
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) kind: Vec<String>,
-    pub(crate) src_path: PathBuf,
     /// Whether `cargo test` builds it as a test executable.
     #[serde(default)]
     pub(crate) test: bool,

@@ -1,7 +1,6 @@
 //! The list of releases, and access to their sources.
 //!
-//! The API check, the upgrade test, the release check and the tests of released data all read
-//! [`RELEASES`].
+//! The upgrade test starts from the latest release. The tests of released data cover all of them.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +18,6 @@ pub const RELEASES: &[Release] = &[
         version: "0.1.0",
         cluster_version: 1,
         has_tls: false,
-        promises_hidden_items: true,
     },
     Release {
         name: "cae7361a",
@@ -27,7 +25,6 @@ pub const RELEASES: &[Release] = &[
         version: "0.1.0",
         cluster_version: 2,
         has_tls: true,
-        promises_hidden_items: true,
     },
     Release {
         name: "c0fab928",
@@ -35,7 +32,6 @@ pub const RELEASES: &[Release] = &[
         version: "0.2.0",
         cluster_version: 3,
         has_tls: true,
-        promises_hidden_items: true,
     },
     Release {
         name: "93ac19b9",
@@ -43,7 +39,6 @@ pub const RELEASES: &[Release] = &[
         version: "0.3.0",
         cluster_version: 4,
         has_tls: true,
-        promises_hidden_items: false,
     },
     Release {
         name: "861a12ab",
@@ -51,7 +46,6 @@ pub const RELEASES: &[Release] = &[
         version: "0.4.0",
         cluster_version: 5,
         has_tls: true,
-        promises_hidden_items: false,
     },
 ];
 
@@ -73,8 +67,6 @@ pub struct Release {
     pub cluster_version: u64,
     /// Whether its server supports TLS.
     pub has_tls: bool,
-    /// Whether its `#[doc(hidden)]` items are part of its API. False for releases after 0.2.0.
-    pub(crate) promises_hidden_items: bool,
 }
 
 impl Release {

@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn selects_steps_by_name() {
-        let selected = named("soak-sim-1 api", Size::Full).unwrap();
+        let selected = named("soak-sim-1 lints", Size::Full).unwrap();
         let tasks: Vec<_> = selected.iter().map(|step| step.task(Size::Full)).collect();
-        assert_eq!(tasks, ["xtask api-check", "xtask sim --seeds 1000"]);
+        assert_eq!(tasks, ["xtask verify --no-tests", "xtask sim --seeds 1000"]);
         assert_eq!(named("soak", Size::Full).unwrap().len(), soak::runs().len());
         assert_eq!(named("soak-takeover", Size::Short).unwrap().len(), 1);
         assert_eq!(named("soak-takeover-2", Size::Short).unwrap().len(), 1);
@@ -188,7 +188,7 @@ mkdir -p target/installed
                 xtask: path("xtask"),
                 binaries,
             };
-            let failed = runner.run(&named("api clocks", size).unwrap());
+            let failed = runner.run(&named("lints clocks", size).unwrap());
             let calls = fs::read_to_string(path("calls")).unwrap();
             let mut calls: Vec<_> = calls.lines().collect();
             calls.sort_unstable();
@@ -200,11 +200,11 @@ mkdir -p target/installed
         commit(&path("a"), "Cargo.toml", "[workspace]");
         assert_eq!(
             run("a", "false"),
-            "api-check install-check; install clocks api"
+            "install-check verify; install clocks lints"
         );
         assert_eq!(
             run_with("a", Size::Short, "", Some(path("own"))),
-            "api-check chaos/own; "
+            "chaos/own verify; "
         );
         assert_eq!(run("a", ""), format!("{chaos} install-check; "));
 
@@ -216,13 +216,13 @@ mkdir -p target/installed
             format!("{chaos} install-check; ")
         );
         commit(&path("b"), "clippy.toml", "");
-        assert_eq!(run("b", "echo >b/clippy.toml"), "api-check; api");
+        assert_eq!(run("b", "echo >b/clippy.toml"), "verify; lints");
         git(&path("b"), "restore clippy.toml");
 
         commit(&path("b"), "Cargo.toml", "[workspace]\n");
         assert_eq!(
             run_with("b", Size::Full, "", None),
-            format!("api-check {chaos} install-check; ")
+            format!("{chaos} install-check verify; ")
         );
         assert_eq!(run("b", ""), "; ");
     }

@@ -179,13 +179,6 @@ pub(super) fn all() -> Vec<Step> {
         let step = Step::new(name, &format!("dist --static {arch} --check"));
         step.builds(Programs::Static).paths(PACKAGE_FILES)
     };
-    // In the main target directory, these would hold the lock that every other step needs.
-    let lint = |name, task| {
-        Step::new(name, task)
-            .paths(&[""])
-            .background()
-            .target_dir("lint")
-    };
     let interop = |name, task| {
         Step::new(name, task)
             .packages(&["hstore-interop"])
@@ -200,8 +193,11 @@ pub(super) fn all() -> Vec<Step> {
         package("packages-cross", other)
             .short(&format!("dist --static {other} --check --profile dev"))
             .target_dir("cross"),
-        lint("lints", "verify --no-tests"),
-        lint("api", "api-check"),
+        // In the main target directory, this would hold the lock that every other step needs.
+        Step::new("lints", "verify --no-tests")
+            .paths(&[""])
+            .background()
+            .target_dir("lint"),
         Step::new("macos", "portability macos")
             .paths(&[""])
             .background(),

@@ -64,7 +64,6 @@ const SLOW_TESTS: &[&str] = &[
     "hstore-storage store::tests::space::",
     "hstore-storage::it wal::corruption::bit_flip_is_rejected",
     "hstore-storage::it wal::crashes::recovery_erases",
-    "xtask api::",
 ];
 
 /// The tests that put a cluster under load, or keep several threads busy.
