@@ -15,12 +15,6 @@ deploy() { helm upgrade --install hstore "$chart" --force-conflicts --wait --tim
 manifests() { helm template hstore "$chart" "${small[@]}" --set managedScaling=false,existingSecret=hstore,tls.enabled=false "$@"; }
 apply() { manifests "$@" | kubectl apply -f -; }
 
-# install_released COMMIT ARGUMENT...
-install_released() {
-  git -c safe.directory="$SOURCE" -C "$SOURCE" archive --prefix "$1/" "$1:packaging/helm" | tar -x
-  helm install hstore "./$1" --wait "${small[@]}" "${@:2}"
-}
-
 uninstall() {
   kubectl delete pod/dns configmap/dns --now
   helm uninstall hstore --cascade foreground --wait
@@ -114,8 +108,8 @@ passwords first first
 touch open-pods
 poll_anonymously &
 
-step 'upgrade the chart of 0.3.0 to one with users'
-install_released 93ac19b9
+step 'upgrade the previous chart to one with users'
+install_released --wait "${small[@]}"
 deploy --reuse-values --values users.yaml
 prints '^hstore$' status statefulset '{..serviceAccountName}'
 prints "[$][(]NAME[)] '" admin hstore-cli role show dns
@@ -162,9 +156,9 @@ manifests --values users.yaml | kubectl delete --ignore-not-found --cascade=fore
 kubectl delete pvc,secret --all
 was_closed
 
-step "upgrade an open cluster from the chart of 0.4.0, while root's Secret is missing"
+step "upgrade an open cluster from the previous chart, while root's Secret is missing"
 secret client --from-literal unused=
-install_released 861a12ab --set tls.enabled=false
+install_released --wait "${small[@]}" --set tls.enabled=false
 on 0 hstore-cli set foo bar
 pod_addresses >open-pods
 eventually prints ' 200$' tail /var/log/anonymous.log

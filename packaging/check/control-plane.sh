@@ -18,6 +18,14 @@ status() { kubectl get "$1" hstore -o "jsonpath=$2"; }
 pause_new_pods() { kubectl create configmap hstore-maintenance --from-literal maintenance=on; }
 resume() { kubectl delete configmap hstore-maintenance; }
 
+# Installs the chart of the previous release, with these arguments.
+install_released() {
+  local commit
+  commit=$(grep -oP 'commit: "\K\w+' "$SOURCE/xtask/src/releases.rs" | tail -n 1)
+  git -c safe.directory="$SOURCE" -C "$SOURCE" archive --prefix released/ "$commit:packaging/helm" | tar -x
+  helm install hstore ./released "$@"
+}
+
 evict() {
   echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'"$1"'"}}' \
     | kubectl create --raw "/api/v1/namespaces/default/pods/$1/eviction" -f -

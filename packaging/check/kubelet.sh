@@ -33,9 +33,8 @@ tls=(--cacert "$pki/ca.crt" --cert "$pki/healthcheck-client.crt" --key "$pki/hea
 etcdctl --endpoints https://127.0.0.1:2379 "${tls[@]}" snapshot save etcd.db
 eventually kubectl -n kube-system exec etcd-sandbox -- hstore-cli -h 127.0.0.1 "${tls[@]}" status
 
-step 'install the first released chart, and connect through the Service'
-git -c safe.directory="$SOURCE" -C "$SOURCE" archive --prefix released/ c0fab928:packaging/helm | tar -x
-helm install hstore ./released --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
+step 'install the chart of the previous release, and connect through the Service'
+install_released --set image=localhost/hstore:local,monitoring.dashboard=true,resources.requests.cpu=200m
 await_pods 3
 on 0 hstore-server credentials app --role root --dir /tmp/app
 mkdir -m 700 app && kubectl cp -c hstore hstore-0:/tmp/app app

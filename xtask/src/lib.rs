@@ -56,7 +56,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
         "Run etcd's and Kubernetes' tests",
     ),
     ("takeover", "hstore-chaos", "Replace etcd members in place"),
-    ("upgrade", "hstore-chaos", "Upgrade from a release"),
+    ("upgrade", "hstore-chaos", "Upgrade from the last release"),
 ];
 
 /// Development and CI tasks for hstore.

@@ -2,7 +2,6 @@
 //!
 //! The upgrade test starts from the latest release. The tests of released data cover all of them.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -17,45 +16,41 @@ pub const RELEASES: &[Release] = &[
         commit: "7bff71cc3b90dd2cac798ffc1e26537285dde5ef",
         version: "0.1.0",
         cluster_version: 1,
-        has_tls: false,
     },
     Release {
         name: "cae7361a",
         commit: "cae7361ac7ccc18ceb2fc4c293f4efd13852747b",
         version: "0.1.0",
         cluster_version: 2,
-        has_tls: true,
     },
     Release {
         name: "c0fab928",
         commit: "c0fab9284eee5a80e9f71527e4abfb8ee3c01944",
         version: "0.2.0",
         cluster_version: 3,
-        has_tls: true,
     },
     Release {
         name: "93ac19b9",
         commit: "93ac19b988d76a592485bbbdc99b95c55c4f82b3",
         version: "0.3.0",
         cluster_version: 4,
-        has_tls: true,
     },
     Release {
         name: "861a12ab",
         commit: "861a12abad282cfe13dd60ff8122304ee4ca1857",
         version: "0.4.0",
         cluster_version: 5,
-        has_tls: true,
+    },
+    Release {
+        name: "61bad79a",
+        commit: "61bad79a045aa35139f045ec43c45dd4f5dd39dc",
+        version: "0.5.0",
+        cluster_version: 6,
     },
 ];
 
-/// Where [`Release::export`] puts the protobuf code of a release that generates it in a build
-/// script. It comes from `xtask/released/NAME-protobuf.tar.xz`, which holds that script's output.
-pub const PROTOBUF_DIR: &str = "crates/hstore-proto/generated";
-
 /// A released version of hstore.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Release {
     /// The tag, or the abbreviated commit of a release without one.
     pub name: &'static str,
@@ -65,20 +60,9 @@ pub struct Release {
     pub version: &'static str,
     /// The highest cluster version that it supports.
     pub cluster_version: u64,
-    /// Whether its server supports TLS.
-    pub has_tls: bool,
 }
 
 impl Release {
-    /// Returns the release with the given name.
-    pub fn find(name: &str) -> Result<&'static Release> {
-        let found = RELEASES.iter().find(|release| release.name == name);
-        found.with_context(|| {
-            let names: Vec<_> = RELEASES.iter().map(|release| release.name).collect();
-            format!("the releases are {}", names.join(", "))
-        })
-    }
-
     /// Returns the newest release.
     pub fn latest() -> &'static Release {
         RELEASES.last().expect("the list is not empty")
@@ -92,13 +76,9 @@ impl Release {
         git.current_dir(shell::root());
         git.args(["archive", self.commit, "--output"]);
         shell::run(git.arg(archive.path()))?;
-        extract(archive.path(), dir)?;
-        let protobuf = shell::root().join(format!("xtask/released/{}-protobuf.tar.xz", self.name));
-        if protobuf.exists() {
-            fs::create_dir(dir.join(PROTOBUF_DIR))?;
-            extract(&protobuf, &dir.join(PROTOBUF_DIR))?;
-        }
-        Ok(())
+        let mut tar = Command::new("tar");
+        tar.current_dir(dir).args(["--no-same-owner", "-xf"]);
+        shell::run(tar.arg(archive.path()))
     }
 
     /// Fails with a remedy unless the repository in `root` has the release's commit.
@@ -118,12 +98,6 @@ impl Release {
             )
         })
     }
-}
-
-fn extract(archive: &Path, dir: &Path) -> Result<()> {
-    let mut tar = Command::new("tar");
-    tar.current_dir(dir).args(["--no-same-owner", "-xf"]);
-    shell::run(tar.arg(archive))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ enum Task {
     Kubernetes(kubernetes::Options),
     /// Replace the members of an etcd cluster one at a time, under load and with random kills.
     Takeover(chaos::takeover::Options),
-    /// Compare the interfaces with a release's, then upgrade three of its nodes under load.
+    /// Compare the interfaces with the previous release's, then upgrade three of its nodes under load.
     Upgrade(chaos::upgrade::Options),
 }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use hstore_harness::shell;
-use xtask::releases::{PROTOBUF_DIR, Release};
+use xtask::releases::Release;
 
 /// The libraries that determine stored and peer bytes. A release with other versions of them is
 /// built from scratch.
@@ -50,16 +50,6 @@ async fn main() -> std::process::ExitCode {
 }
 "#;
 
-/// Replaces the build script that runs the protobuf compiler.
-const COPY_PROTOBUF: &str = r#"
-fn main() {
-    let output = std::path::PathBuf::from(std::env::var("OUT_DIR").unwrap());
-    for file in std::fs::read_dir("generated").unwrap().map(Result::unwrap) {
-        std::fs::copy(file.path(), output.join(file.file_name())).unwrap();
-    }
-}
-"#;
-
 /// Returns the server of `release`, with `hstore-cli` beside it. They are built on first use.
 pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let target = shell::target()?;
@@ -81,7 +71,6 @@ pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let is_shared =
         versions(&source, &FORMAT_LIBRARIES)? == versions(&shell::root(), &FORMAT_LIBRARIES)?;
     let binaries = if is_shared {
-        skip_protobuf_compiler(&source)?;
         write_workspace(&workspace, &source)?;
         // Requesting any test adds the features of all dev-dependencies, as in `shell::build`.
         build.args(["build", "--workspace", "--test=features"]);
@@ -148,18 +137,6 @@ fn with_released_raft(
         }
     }
     Ok(entries.join(separator))
-}
-
-/// Makes a release that generates its protobuf code use the stored copy.
-fn skip_protobuf_compiler(source: &Path) -> Result<()> {
-    let generated = source.join(PROTOBUF_DIR);
-    if generated.exists() {
-        fs::write(generated.with_file_name("build.rs"), COPY_PROTOBUF)?;
-        let path = generated.with_file_name("Cargo.toml");
-        let manifest = fs::read_to_string(&path)?;
-        fs::write(path, manifest.replace("[build-dep", "[dev-dep"))?;
-    }
-    Ok(())
 }
 
 /// Links this tree's packages into `workspace`, and adds one that runs the released programs.

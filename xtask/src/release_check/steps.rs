@@ -7,7 +7,6 @@ use std::env::consts::ARCH;
 use super::inputs::Inputs;
 use super::programs::Programs;
 use crate::dist::deploy::DEPLOYMENTS;
-use crate::releases::{RELEASES, Release};
 use crate::soak::{self, Size};
 
 /// The default size of the soak's runs, by their full size. The others have only one size.
@@ -81,6 +80,7 @@ const DEPLOYMENT_FILES: &[&str] = &[
     "compose.yaml",
     "packaging",
     "xtask/src/dist",
+    "xtask/src/releases.rs",
 ];
 
 #[derive(Default)]
@@ -206,20 +206,11 @@ pub(super) fn all() -> Vec<Step> {
             .packages(&["hstore-bench", "hstore-storage"])
             .paths(&["docs/counts.txt"])
             .background(),
-    ];
-    // The soak includes the upgrade from the latest release, and the rollback to it.
-    for Release { name, .. } in &RELEASES[..RELEASES.len() - 1] {
-        let task = format!("upgrade --from {name}");
-        let step = Step::new(&format!("upgrade-{name}"), &format!("{task} --hold 1m"));
-        let step = step.short(&task).packages(&["hstore-chaos"]);
-        steps.push(step.paths(&["xtask/released"]).runs(Programs::Static));
-    }
-    steps.extend([
         interop("clients", "clients").paths(&["examples"]),
         interop("suites", "suites").paths(&["docs/etcd-compatibility.md"]),
         interop("dashboard", "page-check"),
         interop("rest", "rest-check"),
-    ]);
+    ];
     steps.extend(DEPLOYMENTS.map(|name| {
         let step = Step::new(name, &format!("deploy-check {name}"));
         let pages: &[&str] = match name {
@@ -299,18 +290,6 @@ mod tests {
             let task = format!("xtask {full}");
             assert!(all().iter().any(|step| step.full == task), "{full}");
         }
-    }
-
-    #[test]
-    fn upgrades_once_from_every_release() {
-        let steps = all();
-        let tasks = steps.iter().map(|step| step.task(Size::Short));
-        let upgrades = tasks.filter_map(|task| {
-            let mut words = task.strip_prefix("xtask upgrade")?.split(' ');
-            let from = words.find(|word| *word == "--from").and(words.next());
-            Some(from.unwrap_or(Release::latest().name))
-        });
-        assert!(upgrades.eq(RELEASES.iter().map(|release| release.name)));
     }
 
     #[test]

@@ -18,7 +18,6 @@ mod inject;
 mod learner_clients;
 mod load;
 mod log_reader;
-mod migration;
 mod nemesis;
 mod progress;
 mod recovery;

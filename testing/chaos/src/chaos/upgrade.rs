@@ -1,10 +1,10 @@
-//! `cargo xtask upgrade`: a rolling upgrade from a release under the chaos workload, with mutual
-//! TLS on both ports if the release supports it.
+//! `cargo xtask upgrade`: a rolling upgrade from the previous release and the rollback to it, under
+//! the chaos workload and with mutual TLS on both ports.
 //!
 //! The history checker verifies that no acknowledged write is lost. This module checks that both
-//! versions serve and replicate the same data in either role, that `doctor` reports the mix, and
-//! that the cluster version rises only after the last upgrade and the rollback window. If it rises,
-//! the old server must be locked out from then on.
+//! versions serve and replicate the same data in either role, and that `doctor` reports the mix. If
+//! this tree has a higher cluster version, it must rise only after the last upgrade and the rollback
+//! window, and the old server must be locked out from then on.
 
 mod cluster_ca;
 mod founding;
@@ -27,19 +27,16 @@ use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::{HashKvRequest, MemberListRequest, RangeRequest};
 use hstore_term::units::duration_arg;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use xtask::releases::Release;
 
 use self::programs::Programs;
 use super::nemesis::{self, World};
-use super::{LoadOptions, load, migration, recovery};
+use super::{LoadOptions, load, recovery};
 use crate::{interfaces, released};
 
 const NODES: usize = 3;
 const NEW_VERSION: u64 = ClusterVersion::SUPPORTED.0 as u64;
-/// The lowest cluster version that has a rollback window.
-const WINDOW_VERSION: u64 = ClusterVersion::IMMEDIATE_MAX.0 as u64;
 /// Writes that must be acknowledged in each stage.
 const WRITES_MIN: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -52,11 +49,7 @@ const CONFLICT_EXIT: i32 = 4;
 /// Options of `upgrade`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The release to upgrade from.
-    #[arg(long, value_name = "RELEASE", default_value = Release::latest().name,
-          value_parser = Release::find)]
-    from: &'static Release,
-    /// The server of that release, with `hstore-cli` beside it [default: built from the git history].
+    /// The previous server, with `hstore-cli` beside it [default: built from the git history].
     #[arg(long, value_name = "PATH")]
     old_server: Option<PathBuf>,
     /// The server to upgrade to, with `hstore-cli` beside it [default: a debug build of this tree].
@@ -77,31 +70,27 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let new = shell::server_or_debug_build(options.server.as_deref())?;
     let old = match &options.old_server {
         Some(server) => server.clone(),
-        None => released::server(options.from)?,
+        None => released::server(Release::latest())?,
     };
     hstore_harness::runtime()?.block_on(interrupt::cancel_on_signal(async {
-        interfaces::check(options.from, &old, &new).await?;
+        interfaces::check(&old, &new).await?;
         if options.interfaces_only {
             return Ok(());
         }
-        if options.from.cluster_version < u64::from(ClusterVersion::MANIFESTS.0) {
-            migration::check(&old, &new).await?;
-        }
         let mut upgrade = Upgrade::start(options, &old, &new, NODES).await?;
         upgrade.check_history(&options.load, upgrade.roll()).await?;
-        if upgrade.old_version < NEW_VERSION {
+        if upgrade.has_window() {
             upgrade.check_restart_lockout().await?;
             upgrade.check_join_lockout().await?;
         }
         drop(upgrade);
-        if options.from.cluster_version >= WINDOW_VERSION {
-            let single = Upgrade::start(options, &old, &new, 1).await?;
-            single
-                .check_history(&options.load, single.roll_single())
-                .await?;
-            cluster_ca::check(&old, &new).await?;
-            founding::check(&old, &new).await?;
-        }
+        let single = Upgrade::start(options, &old, &new, 1).await?;
+        single
+            .check_history(&options.load, single.roll_single())
+            .await?;
+        drop(single);
+        cluster_ca::check(&old, &new).await?;
+        founding::check(&old, &new).await?;
         println!("upgrade: passed");
         Ok(())
     }))
@@ -120,21 +109,17 @@ struct Upgrade<'a> {
 impl<'a> Upgrade<'a> {
     /// Starts a cluster of the release.
     async fn start(options: &Options, old: &'a Path, new: &'a Path, nodes: usize) -> Result<Self> {
-        let Release { name, has_tls, .. } = *options.from;
-        let transport = if has_tls { "TLS" } else { "plaintext" };
-        println!("upgrade: starting a cluster of {nodes} with release {name} over {transport}");
+        let release = Release::latest();
+        let version = release.version;
+        println!("upgrade: starting a cluster of {nodes} with release {version}");
         let config = FleetConfig {
             credentials: options.load.credentials(),
             ..FleetConfig::new(old.to_owned(), nodes as u32)
         };
-        let fleet = Fleet::prepare_with_tls(&config, has_tls)?;
+        let fleet = Fleet::prepare_with_tls(&config, true)?;
         for index in 0..nodes {
-            if options.from.cluster_version >= WINDOW_VERSION {
-                fleet
-                    .node(index)
-                    .flags
-                    .push(rollback::FREQUENT_SNAPSHOTS.to_owned());
-            }
+            let snapshots = rollback::FREQUENT_SNAPSHOTS.to_owned();
+            fleet.node(index).flags.push(snapshots);
             fleet.start_node(index)?;
             fleet.wait_until_healthy(index + 1).await?;
             fleet.node(index).joined = true;
@@ -144,9 +129,14 @@ impl<'a> Upgrade<'a> {
             world: Arc::new(World::new(fleet)),
             old,
             new,
-            old_version: options.from.cluster_version,
+            old_version: release.cluster_version,
             hold: options.hold,
         })
+    }
+
+    /// Returns whether the upgrade raises the cluster version. If not, a rollback stays possible.
+    fn has_window(&self) -> bool {
+        self.old_version < NEW_VERSION
     }
 
     async fn check_history(
@@ -192,14 +182,12 @@ impl<'a> Upgrade<'a> {
         drop(last);
 
         println!("upgrade: all members are new");
-        let held = self.old_version.max(WINDOW_VERSION);
-        eventually(DEADLINE, || self.check_version(&[0, 1, 2], held)).await?;
+        let is_held = || self.check_version(&[0, 1, 2], self.old_version);
+        eventually(DEADLINE, is_held).await?;
         eventually(DEADLINE, || self.check_doctor(false)).await?;
-        if held == self.old_version {
-            self.roll_back_and_forward().await?;
-        }
+        self.roll_back_and_forward().await?;
         self.run_load().await?;
-        self.check_version(&[0, 1, 2], held).await?;
+        is_held().await?;
 
         println!("upgrade: ending the rollback window");
         eventually(DEADLINE, || self.programs.run(self.new, FINISH)).await?;
@@ -212,13 +200,15 @@ impl<'a> Upgrade<'a> {
         self.restart(0, self.new).await?;
         self.roll_back_and_forward().await?;
         self.check_version(&[0], self.old_version).await?;
-        self.shorten_window().await?;
+        if self.has_window() {
+            self.shorten_window().await?;
+        }
         eventually(DEADLINE, || self.check_version(&[0], NEW_VERSION)).await?;
         self.run_load().await
     }
 
     async fn check_finish_is_refused(&self) -> Result<()> {
-        if self.old_version == NEW_VERSION {
+        if !self.has_window() {
             return Ok(());
         }
         eventually(DEADLINE, || async {
@@ -248,11 +238,8 @@ impl<'a> Upgrade<'a> {
         eventually(DEADLINE, || self.check_hashes()).await?;
         eventually(DEADLINE, || self.check_doctor(true)).await?;
         self.check_finish_is_refused().await?;
-        // The command must find an upgraded member by itself.
         let unset = "hstore-server config unset rollback-window";
-        if self.old_version >= WINDOW_VERSION {
-            eventually(DEADLINE, || self.programs.run(self.new, unset)).await?;
-        }
+        eventually(DEADLINE, || self.programs.run(self.new, unset)).await?;
         self.check_version(upgraded, self.old_version).await
     }
 
@@ -324,10 +311,8 @@ impl<'a> Upgrade<'a> {
         let address = self.world.fleet.endpoints[index].to_string();
         let request = hyper::Request::get("/metrics").header("host", &address);
         let request = request.body(String::new())?;
-        let body = match self.world.fleet.tls() {
-            Some(tls) => http::send(tls.dial(&address).await?, request).await?,
-            None => http::send(TcpStream::connect(&address).await?, request).await?,
-        };
+        let tls = self.world.fleet.tls().context("the fleet has no TLS")?;
+        let body = http::send(tls.dial(&address).await?, request).await?;
         Ok(String::from_utf8(http::read(body).await?.into())?)
     }
 
@@ -368,8 +353,7 @@ impl<'a> Upgrade<'a> {
         let world = Arc::get_mut(&mut self.world).context("the load is still running")?;
         let (old, new) = (world.fleet.add_node()?, world.fleet.add_node()?);
         let fleet = &self.world.fleet;
-        let seed = fleet.node(1).addresses;
-        let join = StartMode::Join(fleet.tls().map_or(seed.client, |_| seed.peer));
+        let join = StartMode::Join(fleet.node(1).addresses.peer);
         self.check_lockout(&mut fleet.node(old), &join).await?;
 
         let connection = &fleet.connections[1];

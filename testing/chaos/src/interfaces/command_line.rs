@@ -100,7 +100,7 @@ fn add_completions(items: &mut Items, script: &str) {
             continue;
         };
         let owner = if body.starts_with("opts=") {
-            // Depending on the release, a hyphen has either form.
+            // Depending on the version of clap, a hyphen has either form.
             let name = case.replace("__subcmd__", " ").replace("__", " ");
             command = name.replacen(' ', "-", 1);
             command.clone()

@@ -1,7 +1,8 @@
-//! Compares the flags, routes, JSON fields and metrics of this tree with those of a release.
+//! Compares the flags, routes, JSON fields and metrics of this tree with the previous release's.
 //!
 //! The programs of both answer the same questions. Each answer becomes a set of items, such as
-//! `hstore-cli get: --rev`, and this tree must have every item of the release.
+//! `hstore-cli get: --rev`, and this tree must have every item of the release, except the
+//! [`INTENDED_BREAKS`].
 
 pub(crate) mod command_line;
 mod items;
@@ -20,9 +21,14 @@ use self::requests::Cluster;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
+/// The items of the previous release that users gain from losing, as this check prints them. The
+/// changelog explains each. A release empties the list.
+const INTENDED_BREAKS: &[&str] = &[];
+
 /// Fails if the server `new` lacks anything that `old` has. Each has its `hstore-cli` beside it.
-pub(crate) async fn check(release: &Release, old: &Path, new: &Path) -> Result<()> {
-    println!("upgrade: comparing the interfaces with {}", release.name);
+pub(crate) async fn check(old: &Path, new: &Path) -> Result<()> {
+    let release = Release::latest().version;
+    println!("upgrade: comparing the interfaces with {release}");
     let (old, new) = (std::path::absolute(old)?, std::path::absolute(new)?);
     let (old_flags, new_flags) =
         tokio::try_join!(command_line::flags(&old), command_line::flags(&new))?;
@@ -33,8 +39,7 @@ pub(crate) async fn check(release: &Release, old: &Path, new: &Path) -> Result<(
     )?;
     results.push(compare("variables", &old_variables, &new_variables));
 
-    let is_latest = release.name == Release::latest().name;
-    let (old, new) = tokio::try_join!(Cluster::start(&old, is_latest), Cluster::start(&new, true))?;
+    let (old, new) = tokio::try_join!(Cluster::start(&old), Cluster::start(&new))?;
     results.push(compare(
         "routes and their schemas",
         &old.routes().await?,
@@ -55,22 +60,24 @@ pub(crate) async fn check(release: &Release, old: &Path, new: &Path) -> Result<(
     let errors: Vec<_> = errors.map(|error| format!("{error:#}")).collect();
     ensure!(
         errors.is_empty(),
-        "this tree breaks interfaces of {}; restore them (docs/compatibility.md)\n{}",
-        release.name,
+        "this tree breaks interfaces of {release}; restore them, or explain each break in the \
+         changelog and add it to INTENDED_BREAKS (docs/compatibility.md)\n{}",
         errors.join("\n")
     );
     Ok(())
 }
 
 fn compare(subject: &str, old: &Items, new: &Items) -> Result<()> {
-    let (count, missing) = (old.iter().count(), old.missing_from(new));
+    let count = old.iter().count();
+    let mut missing = old.missing_from(new);
+    missing.retain(|item| !INTENDED_BREAKS.contains(item));
     ensure!(count > 0, "found no {subject} in the release");
     ensure!(
         missing.is_empty(),
         "missing from the {subject}:\n  {}",
         missing.join("\n  ")
     );
-    println!("upgrade: {subject}: all {count} items are present");
+    println!("upgrade: {subject}: compared {count} items");
     Ok(())
 }
 

@@ -2,16 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use hstore_harness::fleet::{Fleet, FleetConfig, eventually};
 use hstore_harness::http;
 use serde_json::{Deserializer, Value};
 
 use super::items::Items;
 use super::{DEADLINE, command_line};
-
-/// The exit code and the HTTP statuses with which a release refuses what it does not know.
-const UNKNOWN: [i32; 5] = [2, 400, 404, 405, 501];
 
 /// A WebAssembly change function that does nothing.
 const FUNCTION: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\
@@ -28,12 +25,10 @@ pub(super) struct Cluster {
     fleet: Fleet,
     server: PathBuf,
     dir: PathBuf,
-    /// Whether every request must work. An early release lacks some of them.
-    is_complete: bool,
 }
 
 impl Cluster {
-    pub(super) async fn start(server: &Path, is_complete: bool) -> Result<Cluster> {
+    pub(super) async fn start(server: &Path) -> Result<Cluster> {
         let fleet = Fleet::start(&FleetConfig::new(server.to_owned(), 3)).await?;
         // The fleet keeps its logs and its registry of nodes in one directory.
         let dir = fleet.node(0).log().with_file_name("");
@@ -43,7 +38,6 @@ impl Cluster {
             fleet,
             server: server.to_owned(),
             dir,
-            is_complete,
         })
     }
 
@@ -71,26 +65,17 @@ impl Cluster {
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
         {
             let (request, codes) = line.split_once(" => ").unwrap_or((line, "0 200"));
-            match self.answer(request, codes).await {
-                Ok(text) => {
-                    for value in Deserializer::from_str(&text)
-                        .into_iter::<Value>()
-                        .map_while(Result::ok)
-                        .filter(|value| !is_debug_build_note(value))
-                    {
-                        items.add_json(&format!("{request}: "), &value);
-                        if let Some(code) = value.pointer("/error/code").or(value.get("code")) {
-                            items.add(format!("{request}: code {code}"));
-                        }
-                    }
-                }
-                Err(error) if self.is_complete => {
-                    return Err(error).with_context(|| {
-                        format!("`{line}` failed with {}", self.server.display())
-                    });
-                }
-                Err(_) => {
-                    println!("upgrade: not compared, because it fails in the release: {line}");
+            let answer = self.answer(request, codes).await;
+            let server = self.server.display();
+            let text = answer.with_context(|| format!("`{line}` failed with {server}"))?;
+            for value in Deserializer::from_str(&text)
+                .into_iter::<Value>()
+                .map_while(Result::ok)
+                .filter(|value| !is_debug_build_note(value))
+            {
+                items.add_json(&format!("{request}: "), &value);
+                if let Some(code) = value.pointer("/error/code").or(value.get("code")) {
+                    items.add(format!("{request}: code {code}"));
                 }
             }
         }
@@ -102,16 +87,10 @@ impl Cluster {
         let attempt = || async {
             let (code, text) = self.send(request).await?;
             let is_expected = codes.split(' ').any(|it| it.parse() == Ok(code));
-            ensure!(
-                is_expected || UNKNOWN.contains(&code),
-                "code {code}: {text}"
-            );
-            Ok((is_expected, code, text))
+            ensure!(is_expected, "code {code}: {text}");
+            Ok(text)
         };
-        match eventually(DEADLINE, attempt).await? {
-            (true, _, text) => Ok(text),
-            (false, code, text) => bail!("code {code}: {text}"),
-        }
+        eventually(DEADLINE, attempt).await
     }
 
     /// Returns the exit code and the output of a command, or the status and the body of a response.

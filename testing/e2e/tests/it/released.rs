@@ -37,7 +37,13 @@ struct Contents {
     is_extended: bool,
 }
 
-const SAMPLES: [Contents; 5] = [
+impl Contents {
+    fn release(&self) -> &'static Release {
+        RELEASES.iter().find(|it| it.name == self.release).unwrap()
+    }
+}
+
+const SAMPLES: [Contents; 6] = [
     Contents {
         release: "7bff71c",
         user: "root",
@@ -81,6 +87,15 @@ const SAMPLES: [Contents; 5] = [
         versioned_at: 18,
         deleted_key: (3, 20),
         lease: "15d6513c3ebfaa8d",
+        is_extended: true,
+    },
+    Contents {
+        release: "61bad79a",
+        user: "ops",
+        revision: 26,
+        versioned_at: 18,
+        deleted_key: (2, 20),
+        lease: "73223e43b37a61d2",
         is_extended: true,
     },
 ];
@@ -206,7 +221,10 @@ fn the_data_directory_of_a_killed_node_is_recovered() {
 
 #[test]
 fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
-    let sample = require!(Sample::unpack(SAMPLES.last().unwrap(), "killed"));
+    let supported = u64::from(ClusterVersion::SUPPORTED.0);
+    let is_older = |it: &&Contents| it.release().cluster_version < supported;
+    let contents = SAMPLES.iter().rfind(is_older).unwrap();
+    let sample = require!(Sample::unpack(contents, "killed"));
     let node = sample.start("killed");
     let run = |args: &str| {
         sample
@@ -219,7 +237,7 @@ fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
         let mut findings = report["findings"].as_array().unwrap().iter();
         Some(findings.find(|it| it["code"] == "rollback_window")?["severity"].clone())
     };
-    let release = Release::latest().version;
+    let release = contents.release().version;
     assert_contains(
         &run("upgrade status").ok(),
         &format!("can be rolled back to {release}"),
@@ -299,7 +317,7 @@ impl Sample {
     }
 
     fn has_tls(&self) -> bool {
-        Release::find(self.contents.release).unwrap().has_tls
+        self.contents.is_extended
     }
 
     #[track_caller]
@@ -339,7 +357,7 @@ impl Sample {
     #[track_caller]
     fn assert_version(&self, is_new_cluster: bool) {
         let Contents { release, user, .. } = self.contents;
-        let stored = Release::find(release).unwrap().cluster_version;
+        let stored = self.contents.release().cluster_version;
         let expected = if is_new_cluster && stored < 5 {
             ClusterVersion::SUPPORTED.0.into()
         } else {

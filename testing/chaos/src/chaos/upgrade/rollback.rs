@@ -11,11 +11,11 @@ use hstore_proto::hstore::v1::GetScrubRequest;
 use hstore_proto::hstore::v1::scrub_client::ScrubClient;
 use tokio::time::timeout;
 
-use super::{DEADLINE, NEW_VERSION, Upgrade};
+use super::{DEADLINE, Upgrade};
 
 pub(super) const FREQUENT_SNAPSHOTS: &str = "--snapshot-log-bytes=64KiB";
 
-/// Not the default, so that the old release also finds a setting that it does not know.
+/// Not the default, so that the setting must survive the rollback too.
 const WINDOW: Duration = Duration::from_hours(8 * 24);
 
 /// The contents of the backups at one revision.
@@ -53,7 +53,7 @@ impl Upgrade<'_> {
         println!("upgrade: killing all nodes, and upgrading them again");
         let upgraded_at = Instant::now();
         self.kill_and_start_all(self.new).await?;
-        if self.old_version < NEW_VERSION {
+        if self.has_window() {
             self.check_window_started_after(upgraded_at).await?;
         }
         self.run_load().await?;
