@@ -158,6 +158,7 @@ spec:
             - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://*:2381"}
             - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
             - {name: HSTORE_NO_MDNS, value: "true"}
+            - {name: HSTORE_FORGET, value: all}
           # The seeds name every voter, so that empty pods found no cluster while one has data.
           command:
             - sh

@@ -116,7 +116,7 @@ podSecurityContext: {}
 
 # Additions to the pods, for HSTORE_* settings, S3 credentials or a backup directory. A variable
 # replaces the chart's variable of the same name. The probes and jobs rely on the chart's ports, and
-# scaling down on its HSTORE_NAME and HSTORE_ADVERTISE.
+# scaling down on its HSTORE_NAME and HSTORE_ADVERTISE. A setting that you remove returns to its default.
 env: []
 volumes: []
 volumeMounts: []

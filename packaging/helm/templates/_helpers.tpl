@@ -119,6 +119,11 @@ env:
 - {name: HSTORE_LISTEN_METRICS_URLS, value: "http://*:2381"}
 {{ include "hstore.securitySettings" . }}
 - {name: HSTORE_NO_MDNS, value: "true"}
+{{- /*
+The values state every setting, so one that they omit is off. A variable for each would override a
+settings file from `env`, and an image of 0.5.0 would take it for a file name.
+*/}}
+- {name: HSTORE_FORGET, value: all}
 {{- end }}
 
 {{/* Takes a group and one variable per line. Omits those in `env`, because Helm 4 rejects duplicates. */}}

@@ -1,6 +1,7 @@
 //! `config check` and `config print`: merge the flags, environment and settings file. See
 //! `cluster_config` for the settings of a running cluster.
 
+use hstore_runtime::StartRecord;
 use hstore_runtime::dynamic_settings::options::{ClusterOption, OPTIONS};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, Exit, output};
@@ -8,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::cluster_config;
 use crate::args::{ClusterSelector, ConfigCommand, ConfigSources, Output};
-use crate::settings::{Kind, Layer, Origin, Settings, Sources, env_var_of};
+use crate::settings::{Kind, Layer, Origin, Reuse, Settings, Sources, env_var_of};
 
 pub(super) async fn run(command: ConfigCommand, output: Output) -> Result<Exit, CommandError> {
     match command {
@@ -71,9 +72,17 @@ pub(super) fn warn_about_cluster_variables() {
     }
 }
 
+/// Returns the settings that `start` would use, including those that it keeps.
 fn load_validated(sources: ConfigSources) -> Result<Layer, CommandError> {
-    let layer = Sources::from_process(sources.flags.0, sources.config).merge()?;
-    Settings::parse(&layer)?;
+    let sources = Sources::from_process(sources.flags.0, sources.config);
+    // Settings can be checked without access to the data directory.
+    let data = sources.settings()?.data;
+    let recorded = match data.and_then(|data| Some((StartRecord::read(&data).ok()??, data))) {
+        Some((record, data)) => Layer::from_record(&record, &data)?,
+        None => Layer::default(),
+    };
+    let layer = sources.merge_reusing(recorded, Reuse::IdentityAndProtections)?;
+    Settings::parse(&layer).map_err(|error| layer.explain(error.into()))?;
     Ok(layer)
 }
 

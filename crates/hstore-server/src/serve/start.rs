@@ -280,7 +280,7 @@ async fn plan_and_lock(
             join: &options.join,
             sources: &options.sources,
             recorded: options.recorded,
-            adopts_name: options.etcd.is_some(),
+            has_etcd_flags: options.etcd.is_some(),
             cwd: &cwd,
             registry,
             avoid: &avoid,
@@ -392,7 +392,14 @@ fn configure_process(options: &ServeOptions, plan: &StartPlan) -> Result<(), Com
     } else {
         None
     };
+    let is_log_hidden = file.is_some();
     settings.start_log(file);
+    if let Some(kept) = plan.layer.describe_kept().filter(|_| !options.recorded) {
+        tracing::info!("{kept}");
+        if is_log_hidden {
+            options.progress.report(&kept);
+        }
+    }
     if hstore_runtime::owner::is_foreign(data) {
         tracing::warn!(
             data = %data.display(),

@@ -17,6 +17,8 @@ pub(crate) struct Key {
     pub(crate) help: &'static str,
     /// The section of `--help`.
     pub(crate) heading: &'static str,
+    /// Whether it protects data or secrets, so that it lasts until a start changes or forgets it.
+    pub(super) protects: bool,
 }
 
 /// The type of a setting's value in a settings file.
@@ -42,12 +44,14 @@ const fn key(name: &'static str, kind: Kind, value_name: &'static str) -> Key {
         value_name,
         help: "",
         heading: "Settings",
+        protects: false,
     }
 }
 
 const fn tls_key(name: &'static str, kind: Kind, value_name: &'static str) -> Key {
     Key {
         heading: "TLS settings",
+        protects: true,
         ..key(name, kind, value_name)
     }
 }
@@ -97,6 +101,7 @@ pub(crate) const KEYS: &[Key] = &[
         .help("Whether a learner serves all requests, or only serializable reads; false by default \
          with etcd's flags"),
     key("no-mdns", Kind::Switch, "")
+        .protection()
         .help("Neither advertise this node nor look for a cluster on the local network"),
     key("allowed-hosts", Kind::List, "NAMES").help(
         "Additional host names that clients may use for this node, such as a load balancer's, or * \
@@ -108,9 +113,14 @@ pub(crate) const KEYS: &[Key] = &[
         .default_value("false")
         .help("Allow remote connections without TLS or authentication"),
     key("require-auth", Kind::Switch, "")
+        .protection()
         .help("Enable authentication, and serve no client while it is disabled"),
     key("root-password-file", Kind::Text, "FILE")
         .help("File with the first password of root; implies --require-auth"),
+    key("forget", Kind::List, "NAMES").help(
+        "Do not keep these settings from the last start, or all of them. By default, a node keeps \
+         those of TLS, authentication and retention",
+    ),
     key("memory-bytes", Kind::Bytes, "SIZE")
         .help("Memory budget of the node [default: the container's limit or the machine's memory]"),
     key("cache-bytes", Kind::Bytes, "SIZE")
@@ -158,21 +168,31 @@ key("max-concurrent-streams", Kind::Count, "N").help("Maximum number of calls on
         .help("Hash of new passwords: argon2id, or bcrypt, which etcd can also verify"),
     key("bcrypt-cost", Kind::Count, "N").help("Cost of new bcrypt hashes, 4 to 14 [default: 10]"),
     key("auth-token-lifetime", Kind::Text, "TIME")
+        .protection()
         .default_value("90d")
         .help("Time after a login at which its token ends"),
     key("auth-token-idle-timeout", Kind::Text, "TIME")
+        .protection()
         .default_value("off")
         .help("Time without use after which a login token ends, or \"off\""),
-key("jwt-sign-method", Kind::Text, "NAME").help("Use JSON Web Tokens for logins, with this algorithm, such as RS256"),
-key("jwt-private-key-file", Kind::Text, "FILE").help("Key that signs JSON Web Tokens (PEM), or the HMAC secret"),
-key("jwt-public-key-file", Kind::Text, "FILE").help("Key or certificate that verifies JSON Web Tokens (PEM)"),
+    key("jwt-sign-method", Kind::Text, "NAME")
+        .protection()
+        .help("Use JSON Web Tokens for logins, with this algorithm, such as RS256"),
+    key("jwt-private-key-file", Kind::Text, "FILE")
+        .protection()
+        .help("Key that signs JSON Web Tokens (PEM), or the HMAC secret"),
+    key("jwt-public-key-file", Kind::Text, "FILE")
+        .protection()
+        .help("Key or certificate that verifies JSON Web Tokens (PEM)"),
     key("audit-log-bytes", Kind::Bytes, "SIZE")
+        .protection()
         .default_value("128MiB")
         .help("Maximum size of the audit log in the data directory, or \"off\""),
     key("quota-bytes", Kind::Bytes, "SIZE")
         .default_value("off")
         .help("Maximum store size, or \"off\"; writes are rejected above it"),
     key("auto-compaction", Kind::Text, "HISTORY")
+        .protection()
         .default_value("72h, 10000000 revisions")
         .help(
             "History retention: a duration (72h), a count (100000 revisions), both separated by a \
@@ -199,7 +219,7 @@ key("ready-with-leader", Kind::Switch, "").help("Report this start as ready to s
         .help("Log format: text, json, or etcd for only JSON with etcd's field names"),
     tls_key("tls", Kind::Switch, "")
         .help("Use TLS and authentication with the cluster's own CA even on loopback"),
-    tls_key("secret-file", Kind::Text, "FILE").help(
+    tls_key("secret-file", Kind::Text, "FILE").admission().help(
         "File with the pre-shared secret that admits nodes to the cluster [env: HSTORE_SECRET]",
     ),
     tls_key("certificate-lifetime", Kind::Text, "TIME")
@@ -234,9 +254,14 @@ key("ready-with-leader", Kind::Switch, "").help("Report this start as ready to s
     tls_key("peer-cert-allowed-hostname", Kind::List, "HOSTS")
         .help("Require peer certificates to be valid for one of these hosts"),
     tls_key("peer-skip-client-san-verification", Kind::Switch, "")
+        .admission()
         .help("Accept a peer whose certificate does not name its source address"),
-tls_key("skip-server-verification", Kind::Switch, "").help("Accept any certificate from the client ports of other nodes"),
-tls_key("peer-skip-server-verification", Kind::Switch, "").help("Accept any certificate from the peer ports of other nodes"),
+    tls_key("skip-server-verification", Kind::Switch, "")
+        .admission()
+        .help("Accept any certificate from the client ports of other nodes"),
+    tls_key("peer-skip-server-verification", Kind::Switch, "")
+        .admission()
+        .help("Accept any certificate from the peer ports of other nodes"),
     tls_key("tls-min-version", Kind::Text, "VERSION")
         .help("Lowest TLS version: TLS1.2 or TLS1.3 [default: TLS1.2]"),
     tls_key("tls-max-version", Kind::Text, "VERSION")
@@ -248,6 +273,17 @@ tls_key("peer-skip-server-verification", Kind::Switch, "").help("Accept any cert
 impl Key {
     const fn default_value(mut self, value: &'static str) -> Key {
         self.default = Some(value);
+        self
+    }
+
+    const fn protection(mut self) -> Key {
+        self.protects = true;
+        self
+    }
+
+    /// Marks a TLS setting that admits someone, and so must be given at each start.
+    const fn admission(mut self) -> Key {
+        self.protects = false;
         self
     }
 

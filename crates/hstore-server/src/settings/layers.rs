@@ -94,8 +94,9 @@ impl Layer {
         self
     }
 
-    pub(crate) fn retain(&mut self, names: &[&str]) {
-        self.0.retain(|name, _| names.contains(name));
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&'static Key, &RawSetting) -> bool) {
+        self.0
+            .retain(|name, entry| Key::find(name).is_some_and(|key| is_kept(key, entry)));
     }
 
     /// Iterates over the values in the order of `KEYS`.

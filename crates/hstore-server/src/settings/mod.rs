@@ -1,5 +1,5 @@
-//! Node settings, merged per key from flags, `HSTORE_*` variables, the settings file and defaults,
-//! in that order of precedence.
+//! Node settings, merged per key from flags, `HSTORE_*` variables, the settings file, the
+//! previous start and defaults, in that order of precedence.
 //!
 //! The only I/O is to settings files and the kernel's memory information.
 //!
@@ -10,6 +10,7 @@
 mod endpoint;
 mod error;
 mod file;
+mod kept;
 mod keys;
 mod layers;
 mod parse;
@@ -21,6 +22,7 @@ mod timing;
 mod urls;
 
 pub(crate) use endpoint::Endpoint;
+pub(crate) use kept::Reuse;
 pub(crate) use keys::{KEYS, Kind, env_var_of};
 pub(crate) use layers::{Layer, Origin};
 pub(crate) use parse::Settings;

@@ -18,6 +18,7 @@ use hstore_term::units::{format_bytes, format_duration, parse_bytes};
 
 use super::endpoint::Endpoint;
 use super::error::{Problem, SettingsError};
+use super::kept::check_forget;
 use super::layers::{Layer, Origin};
 use super::security::SecuritySettings;
 use super::timing::Timing;
@@ -94,6 +95,7 @@ impl Settings {
             layer,
             problems: Vec::new(),
         };
+        parser.value("forget", check_forget);
         let insecure = parser.value("insecure", switch);
         let security = SecuritySettings::parse(&mut parser, insecure);
         let urls = ListenUrls::parse(&mut parser, &security);

@@ -96,6 +96,8 @@ impl Layer {
             .filter(|(_, entry)| entry.origin != Origin::Default)
             // The record's location implies the data directory, even if it was moved.
             .filter(|(key, _)| key.name != "data")
+            // This applies to one start only.
+            .filter(|(key, _)| key.name != "forget")
             // etcd's command line always sets this, and release 0.1.0 refuses an unknown key.
             .filter(|(key, _)| key.name != "ready-with-leader")
             // Once recorded, etcd's default timing would count as explicit.

@@ -11,7 +11,7 @@ use hstore_runtime::StartRecord;
 use super::keys::Key;
 use super::*;
 
-fn layer(pairs: &[(&str, &str)], origin: &Origin) -> Layer {
+pub(super) fn layer(pairs: &[(&str, &str)], origin: &Origin) -> Layer {
     let mut layer = Layer::default();
     for (name, value) in pairs {
         let key = Key::find(name).unwrap();
@@ -314,7 +314,7 @@ fn durations_are_recorded_with_a_single_unit() {
 /// A release refuses to start from a record with an unknown setting, but ignores an unknown table.
 #[test]
 fn record_hides_new_settings_from_the_previous_release() {
-    const KNOWN_TO_0_4_0: &str = "\
+    const KNOWN_TO_0_5_0: &str = "\
         advertise advertise-client advertise-client-urls advertise-peer advertise-peer-urls \
         allowed-hosts audit-log-bytes auth-token-idle-timeout auth-token-lifetime \
         auto-compaction bcrypt-cost bootstrap-expect cache-bytes cert-file certificate-lifetime \
@@ -328,20 +328,25 @@ fn record_hides_new_settings_from_the_previous_release() {
         peer-cert-file peer-client-cert-auth peer-client-cert-file peer-client-key-file \
         peer-crl-file peer-key-file peer-listen peer-skip-client-san-verification \
         peer-skip-server-verification peer-trusted-ca-file quota-bytes ready-with-leader replica \
+        require-auth root-password-file \
         secret-file seeds serve-as-learner skip-server-verification snapshot-format \
         snapshot-log-bytes stop-timeout tls tls-max-version tls-min-version trace-ratio \
         trusted-ca-file watch-progress-interval";
     let mut record = StartRecord::default();
-    record
-        .settings
-        .extend(KEYS.iter().map(|key| (key.name.to_owned(), "x".into())));
+    let every: Vec<_> = KEYS.iter().map(|key| (key.name, "x")).collect();
+    layer(&every, &Origin::Flag).save(&mut record);
     let dir = tempfile::tempdir().unwrap();
     record.write(dir.path()).unwrap();
     let text = fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
     let file: toml::Table = text.parse().unwrap();
-    for table in ["settings", "later_settings", "url_settings"] {
+    for table in [
+        "settings",
+        "later_settings",
+        "url_settings",
+        "auth_settings",
+    ] {
         for key in file[table].as_table().unwrap().keys() {
-            let is_known = KNOWN_TO_0_4_0.split(' ').any(|it| it == key);
+            let is_known = KNOWN_TO_0_5_0.split(' ').any(|it| it == key);
             assert!(
                 is_known,
                 "{key} would prevent a rollback; record it in a new table"

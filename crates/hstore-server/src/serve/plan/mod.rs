@@ -35,24 +35,7 @@ use super::progress::Progress;
 use super::security;
 use super::security::certificates;
 use crate::reach::discover::{self, ClusterView};
-use crate::settings::{Layer, Settings, Sources};
-
-/// The recorded settings that a plain `start` reuses. The name, addresses and role identify the
-/// node; all other settings must be passed on each start.
-const STICKY_SETTINGS: [&str; 5] = ["name", "replica", "listen", "peer-listen", "advertise"];
-
-/// Further such settings, each with one that discards it. Reusing an `https://` URL also keeps a
-/// start without certificates from falling back to plaintext.
-const STICKY_UNLESS: [(&str, &str); 8] = [
-    ("listen-client-urls", "listen"),
-    ("listen-peer-urls", "peer-listen"),
-    ("advertise-client", "advertise"),
-    ("advertise-peer", "advertise"),
-    ("advertise-client-urls", "advertise"),
-    ("advertise-peer-urls", "advertise"),
-    ("advertise-client-urls", "advertise-client"),
-    ("advertise-peer-urls", "advertise-peer"),
-];
+use crate::settings::{Layer, Reuse, Settings, Sources};
 
 /// How long `join` looks for a cluster by default. A script may start it together with the first node.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
@@ -120,8 +103,8 @@ pub(super) struct Planner<'a> {
     pub(super) sources: &'a Sources,
     /// Whether to reuse all settings of the previous start.
     pub(super) recorded: bool,
-    /// Whether another `--name` renames a member, as in etcd.
-    pub(super) adopts_name: bool,
+    /// With etcd's command line, another `--name` renames a member, and an omitted option is off.
+    pub(super) has_etcd_flags: bool,
     pub(super) cwd: &'a Path,
     pub(super) registry: &'a Registry,
     /// Names just taken by a concurrently starting process.
@@ -147,7 +130,7 @@ impl Planner<'_> {
             return self.resume(location, &record).await;
         }
         match self.mode {
-            StartMode::Start if settings.is_replica => self.join(settings, None).await,
+            StartMode::Start if settings.is_replica => self.join(&location, None).await,
             StartMode::Start => self.bootstrap(settings, location).await,
             StartMode::Join { .. } if settings.bootstrap_expect.is_some() => {
                 let message = "--bootstrap-expect may create a cluster, which join never does";
@@ -157,7 +140,7 @@ impl Planner<'_> {
             StartMode::Join { host } => {
                 match self.joined_before(&settings, host.as_deref()).await {
                     Some((location, record)) => self.resume(location, &record).await,
-                    None => self.join(settings, host.as_deref()).await,
+                    None => self.join(&location, host.as_deref()).await,
                 }
             }
         }
@@ -207,7 +190,7 @@ impl Planner<'_> {
             avoid: self.avoid,
         };
         let mut options = settings.data_dir_options();
-        let new_name = options.name.take_if(|_| self.adopts_name);
+        let new_name = options.name.take_if(|_| self.has_etcd_flags);
         let chosen = data_dir::choose(&options, self.mode, &context).map(|location| NodeLocation {
             name: new_name.unwrap_or(location.name),
             ..location
@@ -218,29 +201,35 @@ impl Planner<'_> {
         })
     }
 
+    /// Merges the given settings with those that are recorded in `location`, and loads their files.
+    fn configure(
+        &self,
+        location: &NodeLocation,
+        reuse: Reuse,
+    ) -> Result<(Layer, Settings, Security), CommandError> {
+        let recorded = match &location.record {
+            Some(record) => Layer::from_record(record, &location.data)?,
+            None => Layer::default(),
+        };
+        let layer = self.sources.merge_reusing(recorded, reuse)?;
+        let settings = Settings::parse(&layer).map_err(|error| layer.explain(error.into()))?;
+        let security = security::from_settings(&settings).map_err(|error| layer.explain(error))?;
+        Ok((layer, settings, security))
+    }
+
     async fn resume(
         &self,
         mut location: NodeLocation,
         record: &StartRecord,
     ) -> Result<StartPlan, CommandError> {
-        let mut recorded = Layer::from_record(record, &location.data)?;
-        if !self.recorded {
-            let given = self.sources.merge()?;
-            let is_kept = |key: &&str| {
-                !STICKY_UNLESS
-                    .iter()
-                    .any(|(it, other)| it == key && given.get(other).is_some())
-            };
-            let kept = STICKY_UNLESS
-                .iter()
-                .map(|(key, _)| *key)
-                .filter(is_kept)
-                .chain(STICKY_SETTINGS);
-            recorded.retain(&kept.collect::<Vec<_>>());
-        }
-        let layer = self.sources.merge_over(recorded)?;
-        let settings = Settings::parse(&layer)?;
-        let security = security::from_settings(&settings)?;
+        let reuse = if self.recorded {
+            Reuse::Everything
+        } else if self.has_etcd_flags {
+            Reuse::Identity
+        } else {
+            Reuse::IdentityAndProtections
+        };
+        let (layer, settings, security) = self.configure(&location, reuse)?;
         if let Some(stored) = certificates::load(&location.data)? {
             certificates::use_provisionally(&security, stored)?;
         }
@@ -415,10 +404,15 @@ impl Planner<'_> {
 
     async fn join(
         &self,
-        settings: Settings,
+        location: &NodeLocation,
         host: Option<&str>,
     ) -> Result<StartPlan, CommandError> {
-        let security = security::from_settings(&settings)?;
+        let reuse = if self.has_etcd_flags {
+            Reuse::Nothing
+        } else {
+            Reuse::Protections
+        };
+        let (layer, settings, security) = self.configure(location, reuse)?;
         let locator = Locator {
             settings: &settings,
             host,
@@ -438,7 +432,6 @@ impl Planner<'_> {
         };
         let discovered = locator.wait_for_cluster(wait, self.progress).await?;
         let location = self.choose(&settings, &discovered.member_names())?;
-        let layer = self.sources.merge()?;
         Ok(StartPlan {
             settings,
             layer,

@@ -65,6 +65,7 @@ impl Preflight {
             && security::wants_ca(settings, &hosts, security);
         let is_implied = recorded.is_some() && settings.data.is_none() && settings.name.is_none();
         security::check(settings, &hosts, security, creates_ca).map_err(|error| {
+            let error = plan.layer.explain(error);
             if is_implied {
                 with_fresh_start(error)
             } else {
