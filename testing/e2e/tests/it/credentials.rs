@@ -474,7 +474,10 @@ fn lost_root_password_is_replaced_as_the_recovery_guide_says() {
         )
         .ok();
     node.stop();
-    world.start("n1", "").cli("--user root:new user list").ok();
+    let forget = "--forget cert-file,key-file,trusted-ca-file,client-cert-auth";
+    assert_contains(&guide, forget);
+    let node = world.start("n1", forget);
+    node.cli("--user root:new user list").ok();
 }
 
 #[test]
