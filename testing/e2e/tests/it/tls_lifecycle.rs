@@ -96,7 +96,7 @@ fn bootstrap_with_tls_does_not_join_a_plaintext_cluster() {
     assert_eq!(code, 2, "{output}");
     assert_contains(&output, "the node has no CA");
     // The node has no cluster yet, so it can still join one.
-    let _joined = world.join("n2", &plain, "");
+    let _joined = world.join("n2", &plain, "--forget tls");
     plain.await_voters(2);
 }
 
