@@ -185,7 +185,7 @@ implement!(
             if connection(&request)?.caller.requires_auth {
                 let code = AuthRefusal::InvalidManagement.code();
                 let detail = "this node requires authentication. First stop every member, and \
-                              start it without --require-auth and --root-password-file";
+                              start it with --forget require-auth";
                 return Err(with_remedy(code, status::text(code), detail));
             }
             let header = Some(self.propose(call, AuthCommand::Disable).await?);

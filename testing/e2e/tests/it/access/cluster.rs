@@ -428,7 +428,8 @@ impl Holder<'_> {
             _ => &mut command,
         };
         let name = format!("{}-{}", self.user, self.joins.replace(self.joins.get() + 1));
-        laptop.reserve(&name, || self.addresses(credential));
+        let addresses = self.addresses(credential);
+        laptop.reserve(&name, || addresses);
         let mut node = laptop.launch_with(&name, command, flags);
         let has_joined = until("the join ends", || {
             let is_ready = node.process.is_ready();
