@@ -6,6 +6,7 @@
 //! - `serve` returns after the last connection has closed.
 //! - A handshake runs in the task of its connection, so it never delays the accept loop.
 //! - An evicted idle connection closes immediately, as does one whose caller is revoked.
+//! - A port that requires TLS never speaks HTTP/2 in plaintext.
 //! - A client receives the error response even if it is still sending the rejected request.
 
 use std::convert::Infallible;
@@ -23,7 +24,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hstore_node::{ClientId, Node};
 use hstore_runtime::peer;
-use hstore_tls::{Port, Presented};
+use hstore_tls::{Access, Port, Presented};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::{Request, Response};
@@ -33,7 +34,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::handshake::{Established, Handshaker, describe};
+use super::handshake::{Established, Handshaker, TLS_ALERT, describe};
 use super::head_timeout::HeadTimeout;
 use super::incoming::{Connection, Listen, incoming};
 use super::send_budget::{BudgetedBody, SendBudget};
@@ -49,7 +50,7 @@ use crate::web::cors::Cors;
 /// with the close. The longest limit in common use is 4,000 s.
 const IDLE_TIMEOUT: Duration = Duration::from_hours(2);
 
-/// How long HTTP/1 input is drained after the last response.
+/// How long input is drained after the last response.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// The configuration and shared state of one listener.
@@ -148,6 +149,12 @@ impl Server {
             is_http2,
             is_etcd_peer,
         } = established;
+        if is_http2 && caller.access == Access::Plaintext {
+            // gRPC clients send no request, and so no password, until they get the server's settings.
+            stream.write_all(TLS_ALERT).await?;
+            close_and_drain(&mut stream).await;
+            return Ok(());
+        }
         let cors = Cors::new(&self.cors, &caller);
         let port = self.handshaker.port;
         // A waiting node reads etcd's requests to learn that etcd still runs.
@@ -293,13 +300,17 @@ where
         // Boxed, or this rare path would enlarge the task of every connection.
         served = Box::pin(relay).await.map_err(Into::into);
     }
-    // Data that arrives on a closed socket makes the kernel discard unsent output, and a client
-    // that is blocked on a write may never read the response. So shut down the write side and drain
-    // the rest of a rejected request.
-    if stream.shutdown().await.is_ok() {
-        let _timed_out = timeout(LINGER, copy(&mut stream, &mut sink())).await;
-    }
+    close_and_drain(&mut stream).await;
     served
+}
+
+/// Data that arrives on a closed socket makes the kernel discard unsent output, and a client that is
+/// blocked on a write may never read the response. So this shuts down the write side and drains the
+/// rest of a rejected request.
+async fn close_and_drain(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    if stream.shutdown().await.is_ok() {
+        let _timed_out = timeout(LINGER, copy(stream, &mut sink())).await;
+    }
 }
 
 #[cfg(test)]

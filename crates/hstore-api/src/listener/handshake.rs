@@ -18,6 +18,10 @@ use super::warnings::Warnings;
 /// The HTTP/2 client preface (RFC 9113, section 3.4).
 pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// The fatal alert `unexpected_message` (RFC 8446, section 6). It tells hstore's clients that the port
+/// requires TLS.
+pub(super) const TLS_ALERT: &[u8] = &[0x15, 3, 3, 0, 2, 2, 10];
+
 /// Time limit for the TLS handshake and the bytes that identify the protocol. After them, the
 /// protocol's own timeouts take over.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
