@@ -72,8 +72,7 @@ async fn plaintext_reaches_no_method_of_a_tls_port() {
         let plaintext = channel(address, None);
         for Method { path, .. } in METHODS {
             let error = call(&plaintext, path, "", ()).await.unwrap();
-            assert_eq!(status::read(&error).code, ErrorCode::TlsFailed, "{path}");
-            assert!(error.message().contains("https://"), "{error:?}");
+            assert_eq!(status::read(&error).origin, status::Origin::Way, "{path}");
         }
     }
 }

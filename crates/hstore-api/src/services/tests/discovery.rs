@@ -150,8 +150,8 @@ async fn waiting_node_answers_only_probes() {
         assert_eq!(probe(&seed).await.observed, [5]);
         let code = outcome(&seed, "/hstore.v1.Discovery/Enroll").await;
         assert_eq!(code, Some(ErrorCode::NoQuorum));
-        let code = outcome(&channel(address, None), "/hstore.v1.Discovery/Probe").await;
-        assert_eq!(code, Some(ErrorCode::TlsFailed));
+        let plaintext = hstore_client::AdminClient::connect(address, None).await;
+        assert_eq!(plaintext.unwrap_err().code, ErrorCode::TlsFailed);
         shutdown.cancel();
         within(serving).await.unwrap();
     }
