@@ -107,11 +107,15 @@ impl App {
             app.connect().await?.0
         } else if !line.host.is_empty() {
             let cluster = names::replace_members(&mut app.global.host, client).await?;
-            let client = app.connect().await?.0;
+            let mut member = app.connect().await?.0;
             if let Some(cluster) = cluster {
-                client.bind(cluster);
+                member.bind(cluster);
+                // The shell's user may come from a context that does not list this member.
+                if let (None, Some(user)) = (member.user(), client.user()) {
+                    member = member.as_user(user);
+                }
             }
-            client
+            member
         } else if line.settings().has_tls_files() {
             app.global.host = client.addresses().iter().map(ToString::to_string).collect();
             app.connect().await?.0

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hstore_client::dns::await_lookup;
 use hstore_client::local::{Registry, RunningNode};
-use hstore_client::{Address, CLIENT_PORT, Client, NODE_NAME, local_tls_for};
+use hstore_client::{Address, CLIENT_PORT, Client, NODE_NAME};
 
 use crate::failure::Failure;
 use crate::target::Target;
@@ -53,9 +53,18 @@ pub(crate) async fn client(target: &Target, registry: &Registry) -> Result<Clien
         && !settings.has_tls_files()
         && !target.requires_tls
     {
-        return remote_client(addresses, registry, settings.user.is_some()).await;
+        return remote_client(addresses, registry).await;
     }
-    member_client(target, addresses, local.as_ref())
+    member_client(target, with_schemes(addresses, registry), local.as_ref())
+}
+
+/// Adds `http://` to the addresses that the record of a local plaintext node lists.
+fn with_schemes(addresses: Vec<Address>, registry: &Registry) -> Vec<Address> {
+    let with_scheme = |address: Address| match registry.find_in_cluster_of(&address.to_string()) {
+        Some(node) if node.is_plaintext() => address.or_plaintext(),
+        _ => address,
+    };
+    addresses.into_iter().map(with_scheme).collect()
 }
 
 /// Returns a client with the TLS settings of `target`, or else with the credentials of `local`.
@@ -80,11 +89,7 @@ pub(crate) fn member_client(
 
 /// Returns a client for hosts that may be other members of a local cluster. The handshake verifies
 /// the server first, so no other server sees the local certificate.
-async fn remote_client(
-    addresses: Vec<Address>,
-    registry: &Registry,
-    has_user: bool,
-) -> Result<Client, Failure> {
+async fn remote_client(addresses: Vec<Address>, registry: &Registry) -> Result<Client, Failure> {
     for tls in registry.any_tls() {
         await_lookup(&addresses).await;
         let client = Client::with_tls(addresses.clone(), tls)?;
@@ -96,12 +101,13 @@ async fn remote_client(
             return Ok(client);
         }
     }
-    Ok(
-        match local_tls_for(&registry.running(), &addresses, has_user).await {
-            Some(tls) => Client::with_tls(addresses, tls)?,
-            None => Client::from_addresses(addresses)?,
-        },
-    )
+    // Anyone on the path can make a handshake fail, so a known member never gets plaintext instead.
+    let known =
+        (addresses.iter()).find_map(|host| registry.find_in_cluster_of(&host.to_string())?.tls());
+    Ok(match known {
+        Some(tls) => Client::with_tls(addresses, tls)?,
+        None => Client::from_addresses(with_schemes(addresses, registry))?,
+    })
 }
 
 fn select_hosts(

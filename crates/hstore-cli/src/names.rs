@@ -63,6 +63,9 @@ pub(crate) async fn replace_members(
             } else {
                 member.addresses[0].clone()
             };
+            if client.is_explicit_plaintext() {
+                host.insert_str(0, "http://");
+            }
         }
     }
     Ok(cluster)

@@ -85,7 +85,11 @@ impl Client {
             }),
             hashed_password: String::new(),
         };
-        rpc!(self, Kind::Write, AuthClient::user_add(request)).map(drop)
+        let client = match password {
+            Some(_) => self.for_password(),
+            None => self.clone(),
+        };
+        rpc!(client, Kind::Write, AuthClient::user_add(request)).map(drop)
     }
 
     /// Deletes a user.
@@ -101,7 +105,13 @@ impl Client {
             password: password.to_owned(),
             hashed_password: String::new(),
         };
-        rpc!(self, Kind::Write, AuthClient::user_change_password(request)).map(drop)
+        let client = self.for_password();
+        rpc!(
+            client,
+            Kind::Write,
+            AuthClient::user_change_password(request)
+        )
+        .map(drop)
     }
 
     /// Returns all user names.

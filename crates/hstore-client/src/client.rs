@@ -61,6 +61,10 @@ impl Client {
     /// Creates a client that starts with `hosts` and discovers the other members. It connects
     /// lazily, on the first call. If any host starts with `https://`, all connections use TLS and
     /// trust the system's CAs.
+    ///
+    /// Without TLS, a password or token leaves this machine only for a host that starts with
+    /// `http://`, or for a discovered member if all hosts do. Otherwise, the call fails with
+    /// [`TlsFailed`](crate::ErrorCode::TlsFailed).
     pub fn connect<H: AsRef<str>>(hosts: &[H]) -> Result<Client, Error> {
         let addresses = hosts.iter().map(|host| host.as_ref().trim().parse());
         Client::from_addresses(addresses.collect::<Result<_, _>>()?)
@@ -167,6 +171,18 @@ impl Client {
             shared: Arc::new(Shared::new(pool)),
             call_options: self.call_options,
         }
+    }
+
+    pub(crate) fn for_password(&self) -> Client {
+        Client {
+            shared: self.shared.for_password(),
+            call_options: self.call_options,
+        }
+    }
+
+    /// Returns whether the client uses no TLS, and all its hosts start with `http://`.
+    pub fn is_explicit_plaintext(&self) -> bool {
+        self.shared.pool().is_explicit_plaintext()
     }
 
     /// Returns the credentials, if set.

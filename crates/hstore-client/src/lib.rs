@@ -17,7 +17,6 @@ pub mod health;
 mod kv;
 mod lease;
 mod load;
-mod local_members;
 mod lock;
 mod member;
 mod node_admin;
@@ -35,7 +34,7 @@ pub mod txn;
 mod upgrade;
 mod watch;
 
-use hstore_net::{address, dial, error, race, tls};
+use hstore_net::{address, dial, error, plaintext, race, tls};
 
 pub use address::{Address, CLIENT_PORT};
 pub use auth::AuthStatus;
@@ -56,7 +55,6 @@ pub use hstore_net::{local, pem};
 pub use hstore_proto::{etcdserverpb, hstore::v1};
 pub use kv::{Expect, History, HistoryEntry, KeyValue, Read, Swap, WithRevision};
 pub use lease::Lease;
-pub use local_members::local_tls_for;
 pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
 #[doc(hidden)]
 pub use member::{MemberRef, dial_once};

@@ -24,7 +24,7 @@ use tonic::{Extensions, Request, Status};
 
 use crate::attempt_error::AttemptError;
 use crate::local::RunningNode;
-use crate::tcp::Tcp;
+use crate::plaintext::PlaintextDial;
 use crate::v1::discovery_client::DiscoveryClient;
 use crate::v1::node_client::NodeClient;
 use crate::v1::standby_client::StandbyClient;
@@ -271,7 +271,7 @@ pub(crate) async fn client_urls(
 /// Returns a connector that opens a single connection, with `dial` or else in plaintext.
 pub fn dial_once(dial: Option<Arc<dyn Dial>>) -> Connector {
     Connector::new(Arc::new(Once {
-        dial: dial.unwrap_or_else(|| Arc::new(Tcp::default())),
+        dial: dial.unwrap_or_else(|| Arc::new(PlaintextDial::default())),
         is_used: AtomicBool::new(false),
     }))
 }
@@ -293,6 +293,7 @@ impl Dial for Once {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tcp::Tcp;
 
     #[tokio::test]
     async fn second_connection_is_refused() {

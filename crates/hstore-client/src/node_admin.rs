@@ -35,6 +35,7 @@ use crate::attempt_error::normalize_message;
 use crate::dial::Connector;
 use crate::error::AdminError;
 use crate::member::{MemberRef, client_urls, dial_once};
+use crate::plaintext::{NOT_HTTP2, PlaintextDial};
 use crate::tls::{Failure, Http2Dial, Tls};
 use crate::{Cause, Dial};
 
@@ -83,15 +84,12 @@ impl AdminClient {
         time_limit: Duration,
     ) -> Result<AdminClient> {
         let endpoint = endpoint(address, time_limit)?;
-        let dial = dialer(host, tls)?;
+        let dial = dialer(host, tls, false)?;
         Ok(AdminClient {
             host: host.to_owned(),
             member: MemberRef::at(host),
-            uses_tls: dial.is_some(),
-            channel: match dial.map(Connector::new) {
-                Some(connector) => endpoint.connect_with_connector_lazy(connector),
-                None => endpoint.connect_lazy(),
-            },
+            uses_tls: uses_tls(host, tls),
+            channel: endpoint.connect_with_connector_lazy(Connector::new(dial)),
             token: None,
             rpc_timeout: time_limit,
         })
@@ -104,7 +102,8 @@ impl AdminClient {
 
     /// Like [`AdminClient::connect`], but uses TLS if `tls` is set or `host` starts with
     /// `https://`. `host` is the `HOST[:PORT]` that resolved to `address`. It is shown in errors,
-    /// and verified unless `tls` has a server name.
+    /// and verified unless `tls` has a server name. Without TLS, the password leaves this machine only
+    /// if `host` starts with `http://`.
     ///
     /// The error code is `AuthFailed` if either side rejects a certificate, and `TlsFailed` if the
     /// handshake fails for another reason, such as a server without TLS.
@@ -129,18 +128,13 @@ impl AdminClient {
     ) -> Result<Self> {
         // The endpoint's own timeout must not fire first, because its error has no type to match.
         let endpoint = endpoint(address, 2 * CONNECT_TIMEOUT)?;
-        let dial = dialer(host, tls)?;
-        let uses_tls = dial.is_some();
+        let dial = dialer(host, tls, user.is_some())?;
+        let host = host.strip_prefix("http://").unwrap_or(host);
         let connector = match member.node {
-            Some(_) => Some(dial_once(dial)),
-            None => dial.map(Connector::new),
+            Some(_) => dial_once(Some(dial)),
+            None => Connector::new(dial),
         };
-        let connect = Box::pin(async move {
-            match connector {
-                Some(connector) => endpoint.connect_with_connector(connector).await,
-                None => endpoint.connect().await,
-            }
-        });
+        let connect = Box::pin(endpoint.connect_with_connector(connector));
         let channel = match timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(transport_error(host, &error)),
@@ -157,7 +151,7 @@ impl AdminClient {
             token: None,
             rpc_timeout: RPC_TIMEOUT,
             member: member.clone(),
-            uses_tls,
+            uses_tls: uses_tls(host, tls),
         };
         if let Some(user) = user {
             client.token = client.login(user).await?;
@@ -424,11 +418,20 @@ fn endpoint(address: SocketAddr, connect_timeout: Duration) -> Result<Endpoint> 
     Ok(endpoint.connect_timeout(connect_timeout).tcp_nodelay(true))
 }
 
-/// Returns the dialer for `host`, or `None` for plaintext.
-fn dialer(host: &str, tls: Option<&Tls>) -> Result<Option<Arc<dyn Dial>>> {
+fn uses_tls(host: &str, tls: Option<&Tls>) -> bool {
+    tls.is_some() || host.starts_with("https://")
+}
+
+fn dialer(host: &str, tls: Option<&Tls>, carries_secrets: bool) -> Result<Arc<dyn Dial>> {
+    if !uses_tls(host, tls) {
+        return Ok(Arc::new(PlaintextDial {
+            carries_secrets,
+            is_explicit: host.starts_with("http://"),
+            ..PlaintextDial::default()
+        }));
+    }
     let tls = match tls {
         Some(tls) => tls.clone(),
-        None if !host.starts_with("https://") => return Ok(None),
         None => Tls::from_pem(None, None).map_err(|error| AdminError {
             code: error.code(),
             message: format!("{host}: {error}"),
@@ -437,7 +440,7 @@ fn dialer(host: &str, tls: Option<&Tls>) -> Result<Option<Arc<dyn Dial>>> {
     };
     let parsed = host.parse::<Address>();
     let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::server_name));
-    Ok(Some(Arc::new(Http2Dial::new(tls))))
+    Ok(Arc::new(Http2Dial::new(tls)))
 }
 
 /// Converts a transport error, which may be a TLS failure.
@@ -454,11 +457,9 @@ fn transport_error(host: &str, error: &(dyn Error + 'static)) -> AdminError {
             }),
         },
         // h2 reads the start of an HTTP/1 status line as the length of a frame.
-        None if reason == Some(h2::Reason::FRAME_SIZE_ERROR) => AdminError::unreachable(
-            host,
-            "the response is not HTTP/2; a proxy in front of a node must forward TCP, as nginx's \
-             stream module does",
-        ),
+        None if reason == Some(h2::Reason::FRAME_SIZE_ERROR) => {
+            AdminError::unreachable(host, NOT_HTTP2)
+        }
         None => AdminError::unreachable(host, cause.to_string()),
     }
 }

@@ -15,6 +15,7 @@ use crate::address::Address;
 use crate::dial::{Connector, Dial};
 use crate::error::Error;
 use crate::member::{MemberRef, dial_once};
+use crate::plaintext::PlaintextDial;
 use crate::tcp::Tcp;
 use crate::tls::{Http2Dial, Tls};
 
@@ -37,6 +38,10 @@ pub(crate) struct Pool {
     dial: Option<Arc<dyn Dial>>,
     /// The settings of `dial`, if it is TLS.
     tls: Option<Tls>,
+    /// Whether every configured address starts with `http://`. The members inherit that.
+    is_explicit: bool,
+    /// Whether requests may contain a password or a token. Every channel was opened with this value.
+    carries_secrets: bool,
     /// Whether the operating system resolves host names.
     pub(crate) uses_system_resolver: bool,
     connect_timeout: Duration,
@@ -64,6 +69,8 @@ impl Pool {
         }
         let configured = addresses.len();
         Ok(Pool {
+            is_explicit: addresses.iter().all(|it| it.uses_tls() == Some(false)),
+            carries_secrets: false,
             addresses,
             configured,
             channels: BTreeMap::new(),
@@ -105,6 +112,7 @@ impl Pool {
             configured: addresses.len(),
             addresses,
             pinned: true,
+            carries_secrets: self.carries_secrets,
             ..self.separate()
         }
     }
@@ -116,6 +124,7 @@ impl Pool {
             channels: BTreeMap::new(),
             dial: self.dial.clone(),
             tls: self.tls.clone(),
+            carries_secrets: false,
             member: None,
             verified: BTreeMap::new(),
             current: 0,
@@ -127,6 +136,25 @@ impl Pool {
     /// Returns whether connections are plain TCP.
     pub(crate) fn is_plaintext(&self) -> bool {
         self.dial.is_none()
+    }
+
+    /// Returns whether the user has chosen plaintext for all members.
+    pub(crate) fn is_explicit_plaintext(&self) -> bool {
+        self.is_plaintext() && self.is_explicit
+    }
+
+    /// Returns whether the dialer has vetted the open connections for secrets, or need not.
+    pub(crate) fn is_ready_for_secrets(&self) -> bool {
+        self.carries_secrets || self.is_explicit || !self.is_plaintext()
+    }
+
+    /// Makes all further requests use connections that may carry secrets.
+    pub(crate) fn carry_secrets(&mut self) {
+        if !self.is_ready_for_secrets() {
+            self.carries_secrets = true;
+            self.channels.clear();
+            self.verified.clear();
+        }
     }
 
     pub(crate) fn addresses(&self) -> &[Address] {
@@ -200,15 +228,23 @@ impl Pool {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        let mut connector = match self.dial.clone() {
-            dial if connects_once => dial_once(dial),
-            Some(dial) => Connector::new(dial),
-            None => {
-                // Unlike the endpoint's timeout, the dialer's is reported as a failure to connect.
-                let tcp = Arc::new(Tcp::with_timeout(self.connect_timeout));
-                return Ok(endpoint.connect_with_connector_lazy(Connector::new(tcp)));
+        let connector = |dial: Arc<dyn Dial>| {
+            if connects_once {
+                dial_once(Some(dial))
+            } else {
+                Connector::new(dial)
             }
         };
+        let Some(dial) = self.dial.clone() else {
+            let dial = Arc::new(PlaintextDial {
+                // Unlike the endpoint's timeout, the dialer's is reported as a failure to connect.
+                tcp: Tcp::with_timeout(self.connect_timeout),
+                carries_secrets: self.carries_secrets,
+                is_explicit: self.is_explicit || address.uses_tls() == Some(false),
+            });
+            return Ok(endpoint.connect_with_connector_lazy(connector(dial)));
+        };
+        let mut connector = connector(dial);
         if self.uses_system_resolver {
             connector = connector.after_lookup(address);
         }

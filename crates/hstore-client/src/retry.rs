@@ -140,7 +140,25 @@ impl Shared {
         pinned
     }
 
+    /// Returns the state for one request that contains a password. A client without a user gets
+    /// other connections for it, so that a refusal does not affect its other requests.
+    pub(crate) fn for_password(self: &Arc<Self>) -> Arc<Shared> {
+        let pool = self.pool();
+        if pool.is_ready_for_secrets() {
+            return Arc::clone(self);
+        }
+        let mut separate = pool.separate();
+        separate.member.clone_from(&pool.member);
+        separate.carry_secrets();
+        let mut shared = Shared::new(separate);
+        shared.cluster.clone_from(&self.cluster);
+        Arc::new(shared)
+    }
+
     pub(crate) fn set_user(&self, user: Option<Credentials>) {
+        if user.is_some() {
+            self.pool().carry_secrets();
+        }
         *locked(&self.user) = user;
         *locked(&self.auth) = TokenState::Missing;
     }

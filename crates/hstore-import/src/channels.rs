@@ -5,14 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hstore_net::dial::Connector;
-use hstore_net::tcp::Tcp;
 use hstore_net::tls::Tls;
 use hstore_term::{CommandError, command_error};
 use tonic::transport::{Channel, Endpoint};
 
-use super::endpoint::EtcdEndpoint;
+use super::endpoint::{CONNECT_TIMEOUT, EtcdEndpoint};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between HTTP/2 pings, and the time limit for a response to one.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -29,6 +27,7 @@ impl Channels {
     pub(super) fn new(
         endpoints: &[EtcdEndpoint],
         tls: Option<&Tls>,
+        has_user: bool,
     ) -> Result<Channels, CommandError> {
         if endpoints.is_empty() {
             return Err(command_error!(
@@ -36,7 +35,9 @@ impl Channels {
                 "no etcd endpoint specified"
             ));
         }
-        let channels = endpoints.iter().map(|endpoint| channel(endpoint, tls));
+        let channels = endpoints
+            .iter()
+            .map(|endpoint| channel(endpoint, tls, has_user));
         Ok(Channels {
             channels: channels.collect::<Result<_, _>>()?,
             failovers: Arc::default(),
@@ -58,7 +59,11 @@ impl Channels {
     }
 }
 
-fn channel(source: &EtcdEndpoint, tls: Option<&Tls>) -> Result<Channel, CommandError> {
+fn channel(
+    source: &EtcdEndpoint,
+    tls: Option<&Tls>,
+    has_user: bool,
+) -> Result<Channel, CommandError> {
     let parse = |uri: String| {
         Endpoint::from_shared(uri).map_err(|error| {
             command_error!(InvalidArgument, "invalid etcd endpoint `{source}`: {error}")
@@ -70,8 +75,8 @@ fn channel(source: &EtcdEndpoint, tls: Option<&Tls>) -> Result<Channel, CommandE
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
     let Some(tls) = tls.filter(|_| source.is_encrypted) else {
-        let tcp = Arc::new(Tcp::with_timeout(CONNECT_TIMEOUT));
-        return Ok(endpoint.connect_with_connector_lazy(Connector::new(tcp)));
+        let dial = Arc::new(source.plaintext_dial(has_user));
+        return Ok(endpoint.connect_with_connector_lazy(Connector::new(dial)));
     };
     let connector = Connector::new(Arc::new(tls.clone())).after_lookup(&source.address);
     let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);

@@ -3,9 +3,14 @@
 //! This is the only module that decides whether an endpoint uses TLS.
 
 use std::fmt;
+use std::time::Duration;
 
 use hstore_net::address::Address;
+use hstore_net::plaintext::PlaintextDial;
+use hstore_net::tcp::Tcp;
 use hstore_term::{CommandError, command_error};
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EtcdEndpoint {
@@ -16,24 +21,22 @@ pub(super) struct EtcdEndpoint {
 impl EtcdEndpoint {
     /// Parses an endpoint. Without a scheme, it uses TLS if `has_tls_files` is set.
     pub(super) fn parse(text: &str, has_tls_files: bool) -> Result<EtcdEndpoint, CommandError> {
-        let (bare, is_encrypted) = if let Some(bare) = text.strip_prefix("https://") {
-            (bare, true)
-        } else if let Some(bare) = text.strip_prefix("http://") {
-            (bare, false)
-        } else {
-            (text, has_tls_files)
-        };
-        // Adding a scheme makes the parser reject a second one in `bare`.
-        let address: Address = format!("http://{bare}")
-            .trim_end_matches('/')
-            .parse()
-            .map_err(|error: hstore_net::error::Error| {
-                command_error!(InvalidArgument, "invalid etcd endpoint `{text}`: {error}")
-            })?;
+        let address: Address = text.parse().map_err(|error: hstore_net::error::Error| {
+            command_error!(InvalidArgument, "invalid etcd endpoint `{text}`: {error}")
+        })?;
         Ok(EtcdEndpoint {
+            is_encrypted: address.uses_tls().unwrap_or(has_tls_files),
             address,
-            is_encrypted,
         })
+    }
+
+    /// Returns the dialer to use unless the endpoint is encrypted.
+    pub(super) fn plaintext_dial(&self, has_user: bool) -> PlaintextDial {
+        PlaintextDial {
+            tcp: Tcp::with_timeout(CONNECT_TIMEOUT),
+            carries_secrets: has_user,
+            is_explicit: self.address.uses_tls() == Some(false),
+        }
     }
 }
 

@@ -11,8 +11,9 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_net::dial::Dial as _;
 use hstore_net::dns::await_lookup;
-use hstore_net::tls::{Tls, describe_tls_error, is_plaintext, requires_tls};
+use hstore_net::tls::{Failure, Tls, describe_tls_error, is_plaintext};
 use hstore_term::{CommandError, command_error};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -31,26 +32,29 @@ pub(super) async fn check_endpoints(
     endpoints: &[EtcdEndpoint],
     tls: Option<&Tls>,
     files: &TlsFiles,
+    has_user: bool,
 ) -> Result<(), CommandError> {
     let probes = endpoints.iter().map(|endpoint| async move {
         await_lookup(&[&endpoint.address]).await;
         let result = match tls.filter(|_| endpoint.is_encrypted) {
             Some(tls) => timeout(PROBE_TIMEOUT, check_tls(endpoint, tls, files)).await,
-            None => timeout(PROBE_TIMEOUT, check_plaintext(endpoint)).await,
+            None => timeout(PROBE_TIMEOUT, check_plaintext(endpoint, has_user)).await,
         };
         result.unwrap_or(Ok(()))
     });
     join_all(probes).await.into_iter().collect()
 }
 
-/// Fails if an endpoint configured as plaintext requires TLS.
-async fn check_plaintext(endpoint: &EtcdEndpoint) -> Result<(), CommandError> {
+/// Fails if an endpoint configured as plaintext requires TLS, or may not receive the password.
+async fn check_plaintext(endpoint: &EtcdEndpoint, has_user: bool) -> Result<(), CommandError> {
     let address = &endpoint.address;
-    if !requires_tls(address).await {
+    let dialing = endpoint.plaintext_dial(has_user).dial(&address.to_string());
+    let Some(failure) = dialing.await.err().and_then(|error| Failure::find(&error)) else {
         return Ok(());
-    }
-    Err(tls_error(endpoint, "the server requires TLS").hint(format!(
-        "use https://{address}, and pass its CA certificate with --cacert FILE"
+    };
+    let error = command_error!(TlsFailed, "etcd at {address}: {}", failure.cause);
+    Err(error.hint(format!(
+        "for TLS, use https://{address}, and pass its CA certificate with --cacert FILE"
     )))
 }
 

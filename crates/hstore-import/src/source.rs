@@ -101,8 +101,8 @@ impl Etcd {
         files: &TlsFiles,
         user: Option<AuthenticateRequest>,
     ) -> Result<Etcd, CommandError> {
-        let channels = Channels::new(sources, tls)?;
-        check_endpoints(sources, tls, files).await?;
+        let channels = Channels::new(sources, tls, user.is_some())?;
+        check_endpoints(sources, tls, files, user.is_some()).await?;
         Ok(Etcd {
             channels,
             auth: EtcdAuth::new(user),

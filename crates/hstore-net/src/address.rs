@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use crate::error::Error;
@@ -45,6 +45,13 @@ impl Address {
         self.uses_tls
     }
 
+    /// Returns the address with `http://`, unless it has a scheme.
+    #[must_use]
+    pub fn or_plaintext(mut self) -> Address {
+        self.uses_tls.get_or_insert(false);
+        self
+    }
+
     fn key(&self) -> (&str, u16) {
         (&self.host, self.port)
     }
@@ -71,6 +78,20 @@ impl Address {
             .filter(|part| !part.is_empty())
             .map(str::parse)
             .collect()
+    }
+}
+
+impl From<SocketAddr> for Address {
+    fn from(socket: SocketAddr) -> Address {
+        let host = match socket {
+            SocketAddr::V6(v6) if v6.scope_id() != 0 => format!("{}%{}", v6.ip(), v6.scope_id()),
+            _ => socket.ip().to_string(),
+        };
+        Address {
+            host,
+            port: socket.port(),
+            uses_tls: None,
+        }
     }
 }
 

@@ -14,8 +14,10 @@ pub mod dns;
 pub mod error;
 pub mod local;
 pub mod pem;
+pub mod plaintext;
 #[doc(hidden)]
 pub mod platform;
+mod preface;
 #[doc(hidden)]
 pub mod race;
 #[doc(hidden)]

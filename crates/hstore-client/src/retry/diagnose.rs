@@ -1,4 +1,4 @@
-//! Finds the cause of a transport error, as long as no call of the client has succeeded.
+//! Finds the cause of a timeout, as long as no call of the client has succeeded.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,41 +10,32 @@ use super::Shared;
 use crate::address::Address;
 use crate::attempt_error::AttemptError;
 use crate::dns::Resolver;
-use crate::tls::check_accepts_plaintext;
 
 /// Short, because the call may already be past its deadline.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Shared {
-    /// Detects a DNS server that does not respond, and a server that broke a plaintext connection
-    /// because it speaks only TLS. An hstore node says so in its response, but other servers do not.
+    /// Detects a DNS server that does not respond.
     pub(super) async fn diagnose(
         &self,
         address: &Address,
         mut failure: AttemptError,
     ) -> AttemptError {
-        if failure.from_node
-            || !failure.may_be_applied
-            || self.has_succeeded.load(Ordering::Relaxed)
+        let host = address.host();
+        let uses_system_resolver = self.pool().uses_system_resolver;
+        if failure.code == ErrorCode::Timeout
+            && !failure.from_node
+            && failure.may_be_applied
+            && !self.has_succeeded.load(Ordering::Relaxed)
+            && uses_system_resolver
+            && timeout(LOOKUP_TIMEOUT, Resolver::default().host(host).answer())
+                .await
+                .is_err()
         {
-            return failure;
-        }
-        if failure.code == ErrorCode::Timeout {
-            let host = address.host();
-            if self.pool().uses_system_resolver
-                && timeout(LOOKUP_TIMEOUT, Resolver::default().host(host).answer())
-                    .await
-                    .is_err()
-            {
-                failure.message = format!(
-                    "the DNS lookup of {host} is slow or gets no response; check the name server, \
-                     or use an IP address"
-                );
-            }
-        } else if self.pool().is_plaintext()
-            && let Err(cause) = check_accepts_plaintext(address).await
-        {
-            return AttemptError::not_connected(cause.code, cause.to_string());
+            failure.message = format!(
+                "the DNS lookup of {host} is slow or gets no response; check the name server, or \
+                 use an IP address"
+            );
         }
         failure
     }

@@ -19,6 +19,7 @@ impl crate::Client {
     #[must_use]
     pub fn with_token(self, mut token: MetadataValue<Ascii>) -> crate::Client {
         token.set_sensitive(true);
+        self.shared.pool().carry_secrets();
         self.shared.set_user(None);
         *locked(&self.shared.auth) = TokenState::Cached(token);
         self

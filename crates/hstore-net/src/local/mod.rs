@@ -58,6 +58,9 @@ pub struct RunningNode {
     pub data: PathBuf,
     /// The server version.
     pub version: String,
+    /// Whether the client address required TLS when the record was written.
+    #[serde(default)]
+    pub requires_tls: bool,
 }
 
 impl RunningNode {
@@ -78,6 +81,13 @@ impl RunningNode {
         );
         let tls = Tls::from_files(Some(&ca), Some((&admin, &admin))).ok()?;
         Some(tls.with_server_name(NODE_NAME))
+    }
+
+    /// Returns whether the node serves its clients without TLS. That counts as `http://` for the
+    /// addresses in its record.
+    pub fn is_plaintext(&self) -> bool {
+        // A running cluster can move to TLS.
+        !self.requires_tls && !self.data.join("tls/ca.pem").exists()
     }
 
     fn file_name(&self) -> String {
@@ -311,6 +321,18 @@ impl Registry {
         });
         let (_, node) = matches.min_by_key(|(is_inexact, _)| *is_inexact)?;
         Some(node)
+    }
+
+    /// Like [`Registry::find`], but also returns a running node whose record lists `host` as another
+    /// address of its own or as that of another member.
+    pub fn find_in_cluster_of(&self, host: &str) -> Option<RunningNode> {
+        self.find(host).or_else(|| {
+            let wanted: Address = host.parse().ok()?;
+            self.running().into_iter().find(|node| {
+                let mut listed = self.addresses(node).into_iter().chain(self.peers(node));
+                listed.any(|it| it.parse::<Address>().is_ok_and(|it| it == wanted))
+            })
+        })
     }
 
     /// Returns the [`RunningNode::tls`] of the node that [`Registry::find`] returns.

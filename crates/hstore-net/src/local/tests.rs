@@ -15,6 +15,7 @@ fn record(name: &str, id: u64) -> RunningNode {
         node_id: id,
         data: PathBuf::from("/tmp/data"),
         version: "0.1.0".to_owned(),
+        requires_tls: false,
     }
 }
 

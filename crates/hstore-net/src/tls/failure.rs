@@ -24,7 +24,7 @@ pub fn describe_certificate_error(error: &CertificateError) -> String {
 }
 
 /// A TLS error that a retry on the same node cannot fix.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failure {
     /// `AuthFailed` if either side rejected a certificate, and otherwise `TlsFailed`.
@@ -41,11 +41,15 @@ impl Failure {
     /// Searches `error` and its sources for a TLS error.
     pub fn find(error: &(dyn std::error::Error + 'static)) -> Option<Failure> {
         let mut chain = iter::successors(Some(error), |error| error.source());
-        let error = chain.find_map(|error| {
+        chain.find_map(|error| {
             let inner = error.downcast_ref::<io::Error>()?.get_ref()?;
-            inner.downcast_ref::<rustls::Error>()
-        })?;
-        Some(match error {
+            let own = inner.downcast_ref::<Failure>().cloned();
+            own.or_else(|| inner.downcast_ref().map(Failure::from_rustls))
+        })
+    }
+
+    fn from_rustls(error: &rustls::Error) -> Failure {
+        match error {
             rustls::Error::InvalidCertificate(error) => certificate("server", error),
             rustls::Error::AlertReceived(alert) => from_alert(*alert),
             rustls::Error::InvalidMessage(
@@ -57,9 +61,11 @@ impl Failure {
                 remedy: "Connect with http:// and without certificates, or enable TLS on the server",
             },
             error => handshake(error),
-        })
+        }
     }
 }
+
+impl std::error::Error for Failure {}
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,21 +5,18 @@
 //! hides the cause and makes the outcome of a write unknown. So the dialer sends the start of the
 //! HTTP/2 preface itself and waits for the server's first byte, at the cost of one round trip.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::rustls::{self, InvalidMessage};
 
 use super::Tls;
-use super::probe::{MAGIC, is_plaintext};
+use super::probe::is_plaintext;
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
+use crate::preface::{MAGIC, Prefaced};
 
 /// A dialer whose connections the server has accepted.
 #[derive(Debug)]
@@ -72,60 +69,5 @@ async fn connect(tls: Tls, address: String) -> io::Result<Box<dyn Wire>> {
         }
     }
     sent?;
-    Ok(Box::new(Accepted {
-        stream,
-        skip_bytes: MAGIC.len(),
-    }))
-}
-
-/// A stream that discards hyper's copy of [`MAGIC`].
-struct Accepted {
-    stream: TlsStream<TcpStream>,
-    skip_bytes: usize,
-}
-
-impl AsyncRead for Accepted {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Accepted {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        if self.skip_bytes == 0 {
-            return Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        }
-        let offered: usize = slices.iter().map(|slice| slice.len()).sum();
-        let skipped = offered.min(self.skip_bytes);
-        self.skip_bytes -= skipped;
-        Poll::Ready(Ok(skipped))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
+    Ok(Box::new(Prefaced::accepted(Box::new(stream))))
 }

@@ -24,7 +24,8 @@ use tokio_rustls::rustls::{self, ClientConfig, SignatureScheme, crypto};
 
 pub use self::failure::{Failure, describe_certificate_error, describe_tls_error};
 pub use self::http2::Http2Dial;
-pub use self::probe::{check_accepts_plaintext, is_plaintext, requires_tls};
+pub use self::probe::is_plaintext;
+pub(crate) use self::probe::requires_tls;
 use crate::address::Address;
 use crate::dial::{Dial, Wire};
 use crate::pem::{self, TlsError};

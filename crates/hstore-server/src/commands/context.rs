@@ -7,8 +7,9 @@
 //! - Otherwise it only provides missing credentials for addresses that it lists.
 
 use hstore_cli::SavedContext;
-use hstore_client::{Address, local_tls_for};
+use hstore_client::Address;
 use hstore_runtime::data_dir;
+use hstore_term::text::split_list;
 use hstore_term::{CommandError, ErrorCode, output};
 
 use crate::args::security::{CertificateCommand, TlsCommand, TokenCommand};
@@ -16,17 +17,19 @@ use crate::args::{Cli, CliCommand, ConfigCommand, Restart, Stop, UpgradeCommand}
 use crate::reach::admin_credentials::{self, env_var};
 use crate::reach::context::{SELECTED, default_hosts};
 use crate::reach::registry::{self, registries};
-use crate::reach::{connect, discover};
+use crate::reach::{connect, discover, plaintext};
 
 /// Sets the default hosts and the credentials. Returns the name of a current context that is unused.
-pub(crate) async fn init(cli: &Cli) -> Result<Option<String>, CommandError> {
+pub(crate) fn init(cli: &Cli) -> Result<Option<String>, CommandError> {
     let (context, unused) = match (&cli.context, current(cli)) {
         (Some(name), _) => {
             let context = SavedContext::load(Some(name))?;
             SELECTED.get_or_init(|| context.clone());
             (context, None)
         }
-        (None, Some(context)) if lacks_credentials_for(cli, &context).await => {
+        (None, Some(context)) if lacks_credentials_for(cli, &context) => {
+            let explicit = split_list(&context.hosts).filter(|host| host.starts_with("http://"));
+            explicit.for_each(plaintext::choose);
             (Some(context), None)
         }
         (None, Some(context)) if only_reads(&cli.command) && selects_nothing(cli) => {
@@ -116,7 +119,7 @@ fn selects_nothing(cli: &Cli) -> bool {
 }
 
 /// Returns whether the command names only hosts of `context`, and has no other credentials for them.
-async fn lacks_credentials_for(cli: &Cli, context: &SavedContext) -> bool {
+fn lacks_credentials_for(cli: &Cli, context: &SavedContext) -> bool {
     let nodes = nodes(&cli.command);
     // A word without a port or a domain may be the name of a local node.
     let addresses = || {
@@ -129,7 +132,11 @@ async fn lacks_credentials_for(cli: &Cli, context: &SavedContext) -> bool {
     let [given, listed] =
         [&given, &context.hosts].map(|list| Address::parse_list(list).unwrap_or_default());
     let is_listed = |host: &Address| {
-        let is_local = registries().any(|registry| registry.find(&host.to_string()).is_some());
+        let text = host.to_string();
+        let is_local = registries().any(|registry| {
+            let known = registry.find_in_cluster_of(&text);
+            registry.find(&text).is_some() || known.is_some_and(|node| node.tls().is_some())
+        });
         let has_scheme =
             |other: &Address| host.uses_tls() != Some(false) || other.uses_tls() == Some(false);
         !is_local
@@ -137,9 +144,6 @@ async fn lacks_credentials_for(cli: &Cli, context: &SavedContext) -> bool {
                 .iter()
                 .any(|other| other == host && has_scheme(other))
     };
-    let local: Vec<_> = registries()
-        .flat_map(|registry| registry.running())
-        .collect();
     !given.is_empty()
         && given.iter().all(is_listed)
         && cli.certificates.cacert.is_none()
@@ -148,7 +152,6 @@ async fn lacks_credentials_for(cli: &Cli, context: &SavedContext) -> bool {
             .into_iter()
             .all(|name| env_var(name).is_none())
         && (context.user.is_none() || env_var("HSTORE_USER").is_none())
-        && local_tls_for(&local, &given, true).await.is_none()
 }
 
 fn nodes(command: &CliCommand) -> &[String] {

@@ -34,7 +34,7 @@ use crate::args::{Cli, CliCommand};
 use crate::serve::recover;
 
 pub(crate) async fn run(cli: Cli) -> Result<Exit, CommandError> {
-    let unused = Box::pin(context::init(&cli)).await?;
+    let unused = context::init(&cli)?;
     let result = Box::pin(dispatch(cli)).await;
     result.map_err(|error| context::suggest(error, unused.as_deref()))
 }

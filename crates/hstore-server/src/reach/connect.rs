@@ -7,9 +7,9 @@ use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
 
+use hstore_client::local::RunningNode;
 use hstore_client::{
     AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Race, Tls,
-    local_tls_for,
 };
 use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::text::split_list;
@@ -17,6 +17,7 @@ use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, timeout_at};
 
 use super::admin_credentials::auth_request;
+use super::plaintext;
 use super::registry::registries;
 
 /// The certificates for managing a cluster that has no node on this machine.
@@ -162,16 +163,17 @@ pub(crate) async fn connect_candidate(
     given: &str,
 ) -> Result<AdminClient, CommandError> {
     let with = async |tls: Option<&Tls>| {
-        Ok(AdminClient::connect_member(member, *address, host, tls, auth_request()).await?)
+        let host = match tls {
+            Some(_) => host.clone(),
+            None => plaintext::with_scheme(host),
+        };
+        Ok(AdminClient::connect_member(member, *address, &host, tls, auth_request()).await?)
     };
     if let Some(tls) = CLI_CERTIFICATES.get() {
         return with(Some(tls)).await;
     }
     let local = registries().find_map(|registry| registry.find(host));
-    if let Some(tls) = local
-        .as_ref()
-        .and_then(hstore_client::local::RunningNode::tls)
-    {
+    if let Some(tls) = local.as_ref().and_then(RunningNode::tls) {
         return with(Some(&tls)).await;
     }
     let others = registries().flat_map(|registry| registry.any_tls());
@@ -189,17 +191,12 @@ pub(crate) async fn connect_candidate(
         let system_roots = Tls::from_files(None, None).map_err(tls_error)?;
         return with(Some(CLI_CERTIFICATES.get_or_init(|| system_roots))).await;
     }
-    let nodes = registries().flat_map(|registry| registry.running());
-    let nodes: Vec<_> = nodes.filter(|_| local.is_none()).collect();
-    let spellings = [host.parse(), address.to_string().parse()];
-    let spellings: Vec<_> = spellings.into_iter().flatten().collect();
-    let sends_password = auth_request().is_some() && !given.starts_with("http://");
-    with(
-        local_tls_for(&nodes, &spellings, sends_password)
-            .await
-            .as_ref(),
-    )
-    .await
+    // Anyone on the path can make a handshake fail, so a known member never gets plaintext instead.
+    let known = registries().find_map(|registry| registry.find_in_cluster_of(host));
+    if given.starts_with("http://") || known.as_ref().is_some_and(RunningNode::is_plaintext) {
+        plaintext::choose(host);
+    }
+    with(known.and_then(|node| node.tls()).as_ref()).await
 }
 
 /// Resolves `HOST`, `HOST:PORT`, a URL or `srv:NAME` to all of its addresses, IPv4 first.

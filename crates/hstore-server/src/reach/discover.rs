@@ -20,8 +20,8 @@ use hstore_term::{CommandError, command_error};
 use tokio::time::timeout;
 
 use super::connect::{connect, connect_candidate, connect_member, resolve_host};
-use super::context;
 use super::registry::{in_cluster, member_ref, registries};
+use super::{context, plaintext};
 
 /// Limits the check of a name in `-h`, so that a hung node does not hide the other hosts.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,7 +108,9 @@ impl ClusterView {
 
     /// Returns a reference to each member, with all its addresses.
     pub(crate) async fn member_refs(&self) -> Vec<MemberRef> {
-        self.nodes[0].members_of(&self.description).await
+        let members = self.nodes[0].members_of(&self.description).await;
+        plaintext::inherit(&self.nodes[0], members.iter().flat_map(|it| &it.addresses));
+        members
     }
 
     /// Like [`ClusterView::member`], for connecting to it.
@@ -275,14 +277,17 @@ async fn describe(node: AdminClient) -> Result<(AdminClient, ClusterDescription)
 }
 
 async fn own_view(node: &AdminClient) -> Result<ClusterDescription, AdminError> {
-    match node.describe().await {
+    let view = match node.describe().await {
         Err(error) if error.code == ErrorCode::ShuttingDown => node
             .standby()
             .await?
             .and_then(|state| state.cluster)
             .ok_or(error),
         result => result,
-    }
+    }?;
+    let members = view.members.iter().flat_map(|row| &row.member);
+    plaintext::inherit(node, members.map(|member| &member.client_address));
+    Ok(view)
 }
 
 fn is_from_standby(view: &ClusterDescription) -> bool {
@@ -396,7 +401,7 @@ pub(crate) fn select_one(
             Err(
                 command_error!(NodeNotFound, "no hstore node is running on this machine").hint(
                     "hstore-server start       creates a cluster here\n\
-             hstore-server join HOST   joins through a remote node; a secure cluster needs --token",
+             hstore-server join HOST   joins through a remote node; a secure cluster needs a token",
                 ),
             )
         }

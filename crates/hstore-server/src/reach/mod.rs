@@ -6,5 +6,6 @@ pub(crate) mod admin_credentials;
 pub(crate) mod connect;
 pub(crate) mod context;
 pub(crate) mod discover;
+pub(crate) mod plaintext;
 pub(crate) mod registry;
 pub(crate) mod target;

@@ -5,7 +5,7 @@
 //! - Only member addresses are dialed, and this host's other processes are not inspected.
 //! - One diagnosis runs at a time, which bounds its connections.
 
-use hstore_client::Client;
+use hstore_client::{Address, Client};
 use hstore_core::error::ErrorCode;
 use hstore_doctor::{Diagnosis, gather};
 use hstore_tls::Port;
@@ -31,11 +31,12 @@ pub(super) async fn doctor(ctx: RequestContext) -> HttpResult {
 }
 
 fn client(ctx: &RequestContext, token: CallerToken) -> Result<Client, hstore_client::Error> {
-    let own = vec![ctx.node().status().member.client_address.parse()?];
+    let own: Address = ctx.node().status().member.client_address.parse()?;
     let security = &ctx.service.dispatcher.options().security;
     let client = match security.dialer(Port::Client) {
-        Some(tls) => Client::with_tls(own, tls)?,
-        None => Client::from_addresses(own)?,
+        Some(tls) => Client::with_tls(vec![own], tls)?,
+        // The operator runs this cluster without TLS.
+        None => Client::from_addresses(vec![own.or_plaintext()])?,
     };
     // A token takes precedence over this node's certificate.
     Ok(match token.0 {

@@ -41,7 +41,11 @@ pub(crate) async fn local_cluster(global: &Global) -> Result<Option<Client>, Fai
     let own = local.iter().map(|node| node.client_address.clone());
     let all = own.chain(local.iter().flat_map(|node| registry.peers(node)));
     let connect = |addresses| hosts::member_client(&target, addresses, Some(first));
-    let recorded = connect(all.filter_map(|host| host.parse().ok()).collect())?;
+    let mut all: Vec<Address> = all.filter_map(|host| host.parse().ok()).collect();
+    if first.is_plaintext() {
+        all = all.into_iter().map(Address::or_plaintext).collect();
+    }
+    let recorded = connect(all)?;
     let addresses = members(&recorded, &first.cluster_id).await;
     if addresses.is_empty() {
         return Ok(None);
