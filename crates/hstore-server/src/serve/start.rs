@@ -165,7 +165,7 @@ pub(super) async fn start(
     if !record.forming || !is_new && join.is_none() {
         register(
             registry,
-            &registry_entry(&member, &identity, &data),
+            &registry_entry(&member, &identity, &data, &settings, &security),
             join.is_some(),
         );
     }

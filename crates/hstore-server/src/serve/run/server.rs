@@ -47,7 +47,13 @@ pub(crate) struct RunningServer {
 
 impl RunningServer {
     pub(crate) fn registry_entry(&self) -> RunningNode {
-        registry_entry(&self.member, &self.identity, &self.data)
+        registry_entry(
+            &self.member,
+            &self.identity,
+            &self.data,
+            &self.settings,
+            &self.security,
+        )
     }
 
     pub(crate) fn to_proto_member(&self) -> hstore_proto::hstore::v1::Member {
@@ -93,7 +99,13 @@ pub(crate) fn register_waiting(own: &ProbeResponse, data: &Path) {
     let _only_a_hint = Registry::for_current_user().waiting().publish(&entry);
 }
 
-pub(crate) fn registry_entry(member: &Member, identity: &Identity, data: &Path) -> RunningNode {
+pub(crate) fn registry_entry(
+    member: &Member,
+    identity: &Identity,
+    data: &Path,
+    settings: &Settings,
+    security: &Security,
+) -> RunningNode {
     let pid = std::process::id();
     RunningNode {
         name: member.name.clone(),
@@ -106,5 +118,7 @@ pub(crate) fn registry_entry(member: &Member, identity: &Identity, data: &Path) 
         node_id: identity.node.0,
         data: data.to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        requires_tls: !settings.urls.is_client_plain()
+            && security.uses_tls(hstore_tls::Port::Client),
     }
 }
