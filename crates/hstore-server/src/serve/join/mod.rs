@@ -53,6 +53,8 @@ impl JoinHosts {
         });
         let mut hosts: Vec<String> = Vec::new();
         for host in responding.chain(members) {
+            // A resumed join reads these hosts from the record, and needs their scheme.
+            let host = crate::reach::plaintext::with_scheme(&host);
             if !hosts.contains(&host) {
                 hosts.push(host);
             }
