@@ -96,8 +96,7 @@ pub(super) fn read(
     let newline = source.newline;
     for (line, title) in (1..).zip(source.take(layout.offset).split(|byte| *byte == newline)) {
         if title.iter().any(u8::is_ascii_alphanumeric) && declared_separator(title).is_none() {
-            let title = excerpt(trim(title));
-            sink.warn(line, &format!("skipped {title}, which precedes the table"));
+            sink.warn(line, "skipped the text that precedes the table");
         }
     }
     let mut table = sink
@@ -191,9 +190,9 @@ impl Parser {
             let written = &start[..start.len() - rest.len()];
             if is_quoted && !self.check_quotes(written, &mut bytes) {
                 return Some(Err(format!(
-                    "the cell {} does not end with its closing quote; enclose the whole cell in \
+                    "cell {} does not end with its closing quote; enclose the whole cell in \
                      quotes, and double the quotes inside it",
-                    excerpt(written.trim_ascii_end())
+                    cells.len() + 1
                 )));
             }
             cells.push(Cell { bytes, is_quoted });
@@ -278,9 +277,7 @@ impl Table {
         } else {
             return false;
         };
-        sink.warn_about(line, kind, || {
-            format!("skipped the {kind} that starts with {}", excerpt(first))
-        });
+        sink.warn(line, &format!("skipped a {kind}"));
         true
     }
 
@@ -291,14 +288,13 @@ impl Table {
         cells: &[Cell],
     ) -> Result<(Bytes, Bytes), String> {
         let mut extra = cells.iter().skip(self.columns.len());
-        if let Some(cell) = extra.find(|cell| !trim(&cell.bytes).is_empty()) {
-            return Err(format!(
-                "the cell {} is beyond the last column; quote a value that contains the separator",
-                excerpt(&cell.bytes)
-            ));
+        if extra.any(|cell| !trim(&cell.bytes).is_empty()) {
+            let reason =
+                "a cell is beyond the last column; quote a value that contains the separator";
+            return Err(reason.to_owned());
         }
-        let key = self.part(sink, line, cells, Part::Key)?;
-        let value = self.part(sink, line, cells, Part::Value)?;
+        let key = self.part(sink, line, cells, None)?;
+        let value = self.part(sink, line, cells, Some(&key))?;
         for (number, (column, cell)) in (1..).zip(self.columns.iter().zip(cells)) {
             match trim(&cell.bytes) {
                 text if text.is_empty() || column.role.is_some() => {}
@@ -316,13 +312,19 @@ impl Table {
         Ok((key, value))
     }
 
+    /// Returns the key of a row, or its value if `key` is given.
     fn part(
         &self,
         sink: &mut Sink<'_>,
         line: u64,
         cells: &[Cell],
-        part: Part,
+        key: Option<&[u8]>,
     ) -> Result<Bytes, String> {
+        let part = key.map_or(Part::Key, |_| Part::Value);
+        let subject = || match key {
+            Some(key) => format!("the value of {}", excerpt(key)),
+            None => "the key".to_owned(),
+        };
         let mut found: Option<(&str, Role, &Cell)> = None;
         for (column, cell) in self.columns.iter().zip(cells) {
             let Some(role) = column.role.filter(|role| role.part == part) else {
@@ -341,10 +343,10 @@ impl Table {
             }
         }
         let (name, role, cell) = found.ok_or_else(|| {
-            let (first, expected) = (excerpt(&cells[0].bytes), self.columns.len());
             format!(
-                "the row that starts with {first} has {} of {expected} cells",
-                cells.len()
+                "the row has {} of {} cells",
+                cells.len(),
+                self.columns.len()
             )
         })?;
         let whole = sink.text(line, &cell.bytes)?;
@@ -357,14 +359,14 @@ impl Table {
             );
         } else if !cell.is_quoted && text != text.trim() {
             sink.warn_about(line, "spaces", || {
-                format!("the spaces in {} are kept", excerpt(text))
+                format!("the spaces around {} are kept", subject())
             });
         }
         if is_spreadsheet_notation(text) {
             sink.warn_about(line, "notation", || {
                 format!(
                     "{} is stored as written, but a spreadsheet may have changed it",
-                    excerpt(text)
+                    subject()
                 )
             });
         }

@@ -117,7 +117,7 @@ fn closing_quote(value: &[u8]) -> Option<usize> {
 fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), String> {
     let (name, rest) = assignment(entry)
         .or_else(|| colon_assignment(entry).filter(|_| is_declared(sink.args)))
-        .ok_or_else(|| format!("expected NAME=value, but found {}", excerpt(entry)))?;
+        .ok_or("expected NAME=value")?;
     if assignment(entry).is_none() {
         let message = "`NAME: value` is read as NAME=value; for YAML, pass --format yaml";
         sink.warn(line, message);
@@ -134,8 +134,8 @@ fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), 
         let tail = written[end + 1..].trim_ascii_start();
         if !tail.is_empty() && !tail.starts_with('#') {
             return Err(format!(
-                "{} follows the closing quote; quote the whole value",
-                excerpt(tail)
+                "text follows the closing quote of {}; quote the whole value",
+                excerpt(&name)
             ));
         }
         let text = written[1..end].replace("\r\n", "\n").replace('\r', "\n");
@@ -150,8 +150,10 @@ fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), 
         .min()
     {
         sink.warn_about(line, "comment", || {
-            let comment = excerpt(rest[comment..].trim_ascii());
-            format!("{comment} is read as a comment; quote the value to keep it")
+            let name = excerpt(&name);
+            format!(
+                "the text from `#` on is read as a comment; quote the value of {name} to keep it"
+            )
         });
         rest[..comment].trim_ascii().to_owned()
     } else {

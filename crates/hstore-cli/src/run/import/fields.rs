@@ -73,7 +73,7 @@ impl Role {
             return Ok(text.into());
         }
         let bytes = from_base64(text.as_bytes()).map(Bytes::from);
-        bytes.ok_or_else(|| format!("{} is not valid base64: {}", excerpt(name), excerpt(text)))
+        bytes.ok_or_else(|| format!("{} is not valid base64", excerpt(name)))
     }
 }
 

@@ -83,12 +83,8 @@ fn unescape(sink: &mut Sink<'_>, line: u64, mut text: &str) -> Result<Bytes, Str
             'r' => '\r',
             't' => '\t',
             'u' => {
-                let decoded = unicode(escape).ok_or_else(|| {
-                    format!(
-                        "invalid Unicode escape at {}; write a backslash as \\\\",
-                        excerpt(&escape[1..])
-                    )
-                })?;
+                let decoded =
+                    unicode(escape).ok_or("invalid Unicode escape; write a backslash as \\\\")?;
                 text = &escape[6 * decoded.len_utf16()..];
                 decoded
             }

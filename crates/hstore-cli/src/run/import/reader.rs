@@ -8,7 +8,7 @@ use std::path::Path;
 use hstore_term::decode::{self, Decoder};
 
 use super::fields::Role;
-use super::sink::{Charset, Item, Sink, excerpt};
+use super::sink::{Charset, Item, Sink};
 use super::source::{SAMPLE_BYTES, Source, Stop, is_comment, trim};
 use super::{csv, env, ini, json, properties, toml, yaml};
 use crate::args::{Import, ImportFormat};
@@ -148,7 +148,7 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
         } else {
             NO_HEADER
         };
-        malformed(format!("{} {problem}", excerpt(first)))
+        malformed(format!("the line {problem}"))
     };
     // `[section]` and `[INFO] text` are not JSON.
     let is_json = match first {
@@ -193,10 +193,7 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
                 .is_some_and(|word| word.ends_with(b":"))
                 && !first.contains(&b',') =>
             {
-                Err(malformed(format!(
-                    "{} looks like YAML; if it is, pass --format yaml",
-                    excerpt(first)
-                )))
+                Err(malformed("the line looks like YAML; if it is, pass --format yaml".to_owned()))
             }
             None if has_role
                 || first.starts_with(b"sep=")
@@ -204,11 +201,9 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
             {
                 Err(no_table())
             }
-            None => Err(malformed(format!(
-                "cannot recognize the format of {}; the supported formats are JSON, JSON Lines, CSV, \
-                 TSV, .env, YAML, TOML, INI and .properties (see --format)",
-                excerpt(first)
-            ))),
+            None => Err(malformed(
+                "cannot recognize the format; the supported formats are JSON, JSON Lines, CSV, TSV, \
+                 .env, YAML, TOML, INI and .properties (see --format)".to_owned())),
         },
     }
 }

@@ -209,14 +209,9 @@ impl<'a> Sink<'a> {
         let text =
             text.ok_or("the text is not valid UTF-8; save it as UTF-8, or pass --encoding")?;
         self.charset = Charset::Windows1252;
-        self.warn_about(line, "encoding", || {
-            let word = text.split([' ', '"', '\n']).find(|word| !word.is_ascii());
-            format!(
-                "the text is not UTF-8, so it is read as Windows-1252, giving {}; if that is \
-                 wrong, pass --encoding",
-                excerpt(word.unwrap_or_default())
-            )
-        });
+        let message = "the text is not UTF-8, so it is read as Windows-1252; check the result with \
+                       --dry-run, and if it is wrong, pass --encoding";
+        self.warn(line, message);
         Ok(text)
     }
 
@@ -319,7 +314,8 @@ impl<'a> Sink<'a> {
     }
 }
 
-/// Quotes the start of `bytes` for a message.
+/// Quotes the start of a key or a field name. A message never quotes a value or unparsed input, which
+/// may be a secret.
 pub(super) fn excerpt(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
     if bytes.len() <= EXCERPT_BYTES_MAX {

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::lines::Lines;
-use super::sink::{Sink, excerpt};
+use super::sink::Sink;
 use super::source::{Source, Stop, too_long};
 use super::tree::{self, DEPTH_MAX, Field, Node, Value};
 
@@ -55,11 +55,11 @@ impl File {
         };
         let offset = error.span().map_or_else(most_dots, |span| span.start);
         let line = self.line(offset);
-        let rest = &self.text[self.line_starts[line as usize - 1]..];
-        let written = excerpt(rest.lines().next().unwrap_or_default());
+        let before = self.text.get(self.line_starts[line as usize - 1]..offset);
+        let column = before.unwrap_or_default().chars().count() + 1;
         Stop::at(
             line,
-            format!("invalid TOML in {written}: {}", error.message()),
+            format!("invalid TOML at column {column}: {}", error.message()),
         )
     }
 

@@ -84,15 +84,14 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
         let word = text.split([' ', '\t', '=']).next().unwrap_or_default();
         if text.starts_with('[') {
             // This error cannot be skipped: the entries would end up in the previous section.
-            let reason = || format!("expected [SECTION], but found {}", excerpt(text));
-            let name = section_name(text).ok_or_else(|| Stop::at(line, reason()))?;
+            let name = section_name(text).ok_or_else(|| Stop::at(line, "expected [SECTION]"))?;
             name.clone_into(&mut section);
             if section == "DEFAULT" {
                 let message = "[DEFAULT] is an ordinary section; the others do not inherit it";
                 sink.warn(line, message);
             }
         } else if DIRECTIVES.contains(&word) {
-            let message = format!("skipped {}; directives are not followed", excerpt(text));
+            let message = format!("skipped {}; directives are not followed", excerpt(word));
             sink.warn(line, &message);
         } else if !text.is_empty() {
             let entry = open.insert(Entry::default());
@@ -153,8 +152,7 @@ impl Entry {
             Some(value) if dialect.id == Generic => guess(sink, line, value),
             Some(value) => &dialect.decode(value),
             None if name.contains(char::is_whitespace) => {
-                let found = excerpt(name);
-                return Err(format!("expected NAME = value, but found {found}"));
+                return Err("expected NAME = value".to_owned());
             }
             None => dialect.flag.unwrap_or_else(|| {
                 sink.warn_about(line, "empty", || {

@@ -54,7 +54,7 @@ pub(in crate::run::import) fn read(
             if is_comment(text) {
                 continue;
             }
-            let reason = format!("expected JSON, but found {}", excerpt(text));
+            let reason = "expected JSON".to_owned();
             return Err(Stop::Malformed { line, reason });
         }
         reader.document(is_first)?;

@@ -117,12 +117,7 @@ pub(super) fn decoded_pair(
         b'{' => return from_fields(sink, line, &members(record), dialect),
         b'[' if is_positional(record) => &["key", "key_b64", "value", "value_b64"],
         b'[' if children(record).count() == 2 => &["key", "value"],
-        _ => {
-            let found = excerpt(record);
-            return Err(format!(
-                "expected an object with `key` and `value`, but found {found}"
-            ));
-        }
+        _ => return Err("expected an object with `key` and `value`".to_owned()),
     };
     let names = names.iter().map(|name| Cow::Borrowed(*name));
     from_fields(sink, line, &names.zip(children(record)), dialect)

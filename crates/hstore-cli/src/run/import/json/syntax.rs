@@ -7,8 +7,6 @@ use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 
-use crate::run::import::sink::excerpt;
-
 /// A syntax error.
 pub(super) struct Invalid {
     /// The number of line ends between the start of the value and the error.
@@ -40,12 +38,13 @@ pub(super) fn validate(value: &[u8], newline: u8) -> Result<(), Invalid> {
         _ if message == "invalid escape" => "a backslash must be written as \\\\",
         _ => message,
     };
-    let context = &value[at.saturating_sub(20)..(at + 20).min(value.len())];
-    let context = String::from_utf8_lossy(context).replace('\u{fffd}', "");
-    let context = context.split_whitespace().collect::<Vec<_>>().join(" ");
+    let place = match memchr::memrchr(newline, &value[..at]) {
+        Some(end) => format!("byte {} of the line", at - end),
+        None => format!("byte {} of the value", at + 1),
+    };
     Err(Invalid {
         lines: memchr::memchr_iter(newline, &value[..at]).count() as u64,
-        reason: format!("invalid JSON near {}: {cause}", excerpt(context)),
+        reason: format!("invalid JSON at {place}: {cause}"),
         is_truncated: error.is_eof(),
     })
 }
@@ -116,7 +115,7 @@ pub(super) fn string(value: &[u8]) -> Result<Cow<'_, str>, String> {
         return Ok(text.into());
     }
     let text = serde_json::from_slice::<String>(value).map(Cow::Owned);
-    text.map_err(|_| format!("{} is not a valid Unicode string", excerpt(value)))
+    text.map_err(|_| "a string is not valid Unicode".to_owned())
 }
 
 /// Removes the whitespace between tokens, so that the indentation of a file does not matter.

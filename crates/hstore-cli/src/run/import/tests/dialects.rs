@@ -41,7 +41,7 @@ fn ambiguous_and_skipped_text_is_reported() {
         ("f.cnf", "[s]\na=1# n", "--dialect"),
         ("f.cnf", "[s]\na= # n", "--dialect"),
         ("f.ini", "a = 1 ; n", "--dialect"),
-        ("my.cnf", "!include x", "skipped `!include x`"),
+        ("my.cnf", "!include x", "skipped `!include`"),
         ("php.ini", "a=${B}", "not expanded"),
         ("php.ini", "a=1\na=2", "--flatten"),
         ("-", "a=1\n//h/:a=b", "--dialect npm"),

@@ -191,13 +191,13 @@ fn every_interpretation_and_omission_is_reported() {
         (b"{\"a\":1,\n\"b\":2,\n\"a\":3}", "line 3: the key `a` is repeated"),
         (br#"{"a":{"b":1}}"#, "nested"),
         (b"key,value,owner\na,b,\nc,d,me\n", "line 3: the field `owner`"),
-        (b"Title\nkey,value\na,b\n", "line 1: skipped `Title`"),
+        (b"Title\nkey,value\na,b\n", "line 1: skipped the text"),
         (b"key,value\na,1.23457E+15\n", "spreadsheet"),
         (b"key, value\na, b\n", "removed"),
         (b"key,value\na, b\n", "kept"),
-        (b"key,value\na,caf\xe9\n", "line 2: the text is not UTF-8, so it is read as Windows-1252, giving"),
+        (b"key,value\na,caf\xe9\n", "line 2: the text is not UTF-8, so it is read as Windows-1252"),
         (b"key,value\n", "no pairs"),
-        (b"A=b #c\n", "`#c` is read as a comment"),
+        (b"A=b #c\n", "read as a comment; quote the value of `A`"),
         (b"A=${B}\n", "not expanded"),
         (b"A=\"C:\\new\"\n", "converted"),
     ];
@@ -210,6 +210,41 @@ fn every_interpretation_and_omission_is_reported() {
     }
     for (file, flags) in [FILES[0], FILES[3], FILES[8], FILES[11]] {
         assert_eq!(import(file, flags).warnings, "", "{file}");
+    }
+}
+
+#[test]
+fn messages_never_quote_a_value() {
+    #[rustfmt::skip]
+    let cases: &[(&[u8], &str)] = &[
+        (b"DB_PASSWORD hunter2", ""),
+        (b"password: hunter2", ""),
+        (b"a,hunter2\nb,c\n", ""),
+        (b"A=1\nB hunter2", "--format env"),
+        (b"A='x'hunter2\nB=x #hunter2", "--format env --skip-failed"),
+        (b"A=hunter2\xe9", ""),
+        (b"hunter2\nkey,value\n#hunter2\na, hunter2\nb,c,hunter2\n", "--skip-failed"),
+        (b"value,key\nhunter2\n", ""),
+        (b"key,value\na,\"hunter2\n", ""),
+        (br#"{"a":"hunter2",}"#, ""),
+        (br#"["hunter2"]"#, ""),
+        (br#"{"key":"a","value_b64":"hunter2*"}"#, ""),
+        (br#"{"key":"a","value":"hunter2\ud800"}"#, ""),
+        (b"[]\n/ hunter2", ""),
+        (b"a: !hunter2 b", "--format yaml"),
+        (b"a = hunter2", "--format toml"),
+        (b"[a]\nb hunter2", "--format ini"),
+        (b"[hunter2", "--format ini"),
+        (b"a=\\uhunter2", "--format properties"),
+    ];
+    for (input, flags) in cases {
+        let outcome = import(input, flags);
+        let errors = outcome.records.iter().filter(|it| it.starts_with('!'));
+        let messages = errors.fold(outcome.warnings.clone(), |all, error| all + error);
+        assert!(
+            !messages.is_empty() && !messages.contains("hunter2"),
+            "{outcome:?}"
+        );
     }
 }
 
@@ -233,7 +268,7 @@ fn errors_name_the_line_and_the_cause() {
         (b"key\na\n", 1, "no header with `key` and `value`"),
         (b"[]\n/ x {\"a\":1}", 2, "expected JSON"),
         (b"a,b\nc,d\n", 1, "--no-header"),
-        (b"key,value\r\r\na,1,5\r\r\n", 2, "`5` is beyond the last column"),
+        (b"key,value\r\r\na,1,5\r\r\n", 2, "a cell is beyond the last column"),
         (b"key,value\n\nTotal\n", 3, "1 of 2 cells"),
         (b"key,value\na,\"b\nc,d\n", 2, "closing quote"),
         (b"key,value\na,\"b\nc,\"d\"\n", 2, "closing quote"),

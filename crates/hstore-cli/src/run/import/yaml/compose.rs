@@ -24,7 +24,7 @@ pub(super) trait Events {
     fn next(&mut self) -> Result<(Event, u64), Stop>;
     /// Returns the number of bytes read so far.
     fn position(&self) -> usize;
-    fn warn_about_tag(&mut self, line: u64, name: &str);
+    fn warn_about_tag(&mut self, line: u64);
 }
 
 /// An entry of a mapping.
@@ -136,7 +136,7 @@ impl<'a> Composer<'a> {
             &*name,
             "" | "!" | "!!binary" | "!!map" | "!!null" | "!!seq" | "!!str"
         ) {
-            self.events.warn_about_tag(line, &name);
+            self.events.warn_about_tag(line);
         }
         Ok((*anchor, name))
     }

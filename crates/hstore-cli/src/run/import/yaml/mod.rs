@@ -15,7 +15,7 @@ use yaml_rust2::scanner::Marker;
 use self::compose::{Composer, Entry, Events};
 use self::input::Input;
 use super::json;
-use super::sink::{KEYS_MAX, Sink, excerpt};
+use super::sink::{KEYS_MAX, Sink};
 use super::source::{Source, Stop};
 use super::tree::{self, Node};
 
@@ -90,13 +90,9 @@ impl Events for Stream<'_, '_, '_, '_> {
         self.input.borrow().position
     }
 
-    fn warn_about_tag(&mut self, line: u64, name: &str) {
-        self.input.borrow_mut().sink.warn_about(line, "tag", || {
-            format!(
-                "the tag {} is ignored; quote a value that starts with `!`",
-                excerpt(name)
-            )
-        });
+    fn warn_about_tag(&mut self, line: u64) {
+        let message = "the tag is ignored; quote a value that starts with `!`";
+        self.input.borrow_mut().sink.warn(line, message);
     }
 }
 
