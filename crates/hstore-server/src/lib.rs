@@ -20,7 +20,7 @@ mod settings;
 use std::process::ExitCode;
 
 use hstore_core::error::ErrorCode;
-use hstore_term::{CommandError, Exit, command_error, output, sink};
+use hstore_term::{CommandError, Exit, arguments, command_error, output, sink};
 
 use args::{Cli, CliCommand};
 use commands::etcd_mode;
@@ -31,6 +31,10 @@ const _: () = assert!(!hstore_core::injected_bugs::BUILT_IN);
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
+    if let Err(error) = arguments::hide_secrets() {
+        error.print(false);
+        return error.exit.into();
+    }
     hstore_runtime::survive_file_size_limit();
     let exit = run();
     sink::flush();
@@ -38,7 +42,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> ExitCode {
-    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments = arguments::original();
     if etcd_mode::is_requested(&arguments) {
         arenas::share_early(None);
         let result = etcd_mode::run(&arguments).inspect_err(|err| err.print(false));

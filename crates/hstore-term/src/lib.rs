@@ -2,6 +2,7 @@
 //! and units.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
+pub mod arguments;
 pub mod decode;
 mod deprecated;
 mod error;

@@ -5,6 +5,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use hstore_term::arguments::child_command;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -28,7 +29,7 @@ struct Group {
 
 impl Group {
     fn new() -> io::Result<Group> {
-        let mut command = Command::new("/bin/sh");
+        let mut command = Command::from(child_command("/bin/sh"));
         command.args(["-c", "read _; kill -s KILL 0"]);
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         let watchdog = command.process_group(0).spawn()?;
@@ -79,7 +80,7 @@ impl Check<'_> {
     }
 
     async fn run(&self) -> Result<(), String> {
-        let mut command = Command::new("/bin/sh");
+        let mut command = Command::from(child_command("/bin/sh"));
         command
             .arg("-c")
             .arg(self.script)

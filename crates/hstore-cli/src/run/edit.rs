@@ -11,6 +11,7 @@ use std::process::Stdio;
 use bytes::Bytes;
 use hstore_client::txn::{self, Relation, Target};
 use hstore_client::{KeyValue, Read};
+use hstore_term::arguments::child_command;
 use serde::de::IgnoredAny;
 
 use super::signals::Signals;
@@ -72,7 +73,7 @@ async fn edit(
     // Ctrl-C is for the editor.
     let _ignored = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt());
     // The variable may include arguments.
-    let status = tokio::process::Command::new("/bin/sh")
+    let status = tokio::process::Command::from(child_command("/bin/sh"))
         .args(["-c", &format!("trap : INT; {editor} \"$0\"")])
         .arg(path)
         // Standard output may be a pipe that expects the result.

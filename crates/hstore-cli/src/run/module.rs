@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use hstore_client::ErrorCode;
+use hstore_term::arguments::child_command;
 use hstore_term::decode::to_utf8;
 use tokio::process::Command;
 
@@ -58,7 +59,7 @@ async fn compile(input: Input, file: &Path) -> Result<Bytes, Failure> {
         Path::new(".").join(file),
         directory.path().join("function.wasm"),
     );
-    let mut clang = Command::new("clang");
+    let mut clang = Command::from(child_command("clang"));
     clang
         .args(CLANG_FLAGS.split(' '))
         .arg("-o")

@@ -46,7 +46,7 @@ pub(crate) struct Join {
     /// Join a secure cluster with this token, from `start` or `token create` [env: HSTORE_TOKEN].
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
-    /// Read the token from this file, which hides it from other users of this machine.
+    /// Read the token from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
     /// Keep looking for the cluster for up to TIME, or indefinitely without one [default: 10s].

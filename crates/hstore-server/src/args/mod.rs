@@ -102,7 +102,7 @@ Or start its nodes yourself, one per terminal:
 
 On three machines, with TLS:
   hstore-server start --listen 0.0.0.0    prints the command for the other two
-  hstore-server join --token TOKEN
+  HSTORE_TOKEN=TOKEN hstore-server join
 
 Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 conflict, 5 no quorum or unreachable,
 6 permission, 7 timeout, 8 partial success, 130 interrupted.";

@@ -55,7 +55,7 @@ pub(super) async fn join(
     if host.as_ref().is_some_and(|host| host.contains("hstjoin1.")) {
         return Err(
             command_error!(InvalidArgument, "the argument is a join token, not a host")
-                .hint("pass it after --token: hstore-server join --token TOKEN"),
+                .hint("run: HSTORE_TOKEN=TOKEN hstore-server join"),
         );
     }
     // `--wait 5m` would otherwise wait forever for a host of that name.
@@ -151,5 +151,6 @@ fn child_arguments() -> Vec<std::ffi::OsString> {
         let is_value = std::mem::replace(&mut is_token, names_token && name == text);
         !(is_value || names_token || text == "--detach")
     };
-    std::env::args_os().skip(1).filter(is_kept).collect()
+    let arguments = hstore_term::arguments::original();
+    arguments.into_iter().skip(1).filter(is_kept).collect()
 }

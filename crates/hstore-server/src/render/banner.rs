@@ -126,13 +126,16 @@ impl fmt::Display for Banner {
         match &self.token {
             Some(token) => {
                 line("token", "secret; valid for 1 h, for any number of nodes")?;
-                line("add a node", &format!("hstore-server join --token {token}"))?;
+                line(
+                    "add a node",
+                    &format!("HSTORE_TOKEN={token} hstore-server join"),
+                )?;
             }
             None if self.has_ca => line("add a node", "hstore-server token create")?,
             None if self.insecure => {
                 line(
                     "add a node",
-                    &format!("hstore-server join {} --insecure", self.client),
+                    &format!("hstore-server join http://{} --insecure", self.client),
                 )?;
             }
             None => line("add a node", &format!("hstore-server join {}", self.client))?,

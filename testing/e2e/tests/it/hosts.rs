@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::bootstrap::await_voters;
-use crate::harness::{Host, Network, Process, assert_contains, require, until};
+use crate::harness::{Host, Network, Process, assert_contains, require, server_binary, until};
 
 pub(crate) const START: &str = "start --listen 0.0.0.0";
 const KEY: &str = "confidential-key";
@@ -14,9 +14,9 @@ const PLAINTEXT: [&str; 4] = [KEY, VALUE, "PRI * HTTP/2.0", "hstpeer"];
 
 /// Returns the join token in a node's banner.
 pub(crate) fn token_of(node: &mut Process) -> String {
-    node.await_output("hstore-server join --token ");
+    node.await_output(" hstore-server join\n");
     let output = node.output();
-    let (_, rest) = output.split_once("join --token ").unwrap();
+    let (_, rest) = output.split_once("HSTORE_TOKEN=").unwrap();
     rest.split_whitespace().next().unwrap().to_owned()
 }
 
@@ -95,13 +95,17 @@ fn bare_join_trusts_no_cluster_but_prints_commands_that_work() {
     assert!(!c.world.path("hstore-data").exists());
     let commands = hint
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("hstore-server "));
+        .filter_map(|line| Some(line.split_once("hstore-server ")?.1));
     let [create, secure, insecure] = commands.collect::<Vec<_>>()[..] else {
         panic!("{hint}");
     };
     let created = a.server(format!("{create} --json")).json();
-    let secure = secure.replace("TOKEN", created["token"].as_str().unwrap());
-    let _joined = [c.start(secure), c.start(insecure)];
+    assert_contains(&hint, &format!("HSTORE_TOKEN=TOKEN hstore-server {secure}"));
+    let mut join = c.command(server_binary(), secure);
+    join.env("HSTORE_TOKEN", created["token"].as_str().unwrap());
+    let mut joined = c.world.spawn("node", &mut join);
+    joined.await_ready();
+    let _joined = c.start(insecure);
     await_cluster(&a, 2);
     await_cluster(&b, 2);
 }
@@ -155,7 +159,7 @@ fn wrong_expired_and_missing_tokens_are_explained() {
         assert!(!output.stderr.contains(token), "{output:?}");
     }
     b.server(format!("join {}", a.ip)).failed(6, "--token");
-    b.server("join --wait=0").failed(3, "--token");
+    b.server("join --wait=0").failed(3, "HSTORE_TOKEN=");
 
     // The failures left nothing behind on either machine.
     let list = || a.server(format!("--output json list --host {}", a.ip));
@@ -210,7 +214,7 @@ fn node_joins_after_the_founder_is_lost() {
     // This token names only the founder, so the other members are found by multicast.
     let _joined = d.start(&*join);
     assert_contains(&d.cli(&["get", KEY]).ok(), VALUE);
-    assert_contains(&d.server("token create").ok(), "join --token");
+    assert_contains(&d.server("token create").ok(), "HSTORE_TOKEN=");
 }
 
 #[test]

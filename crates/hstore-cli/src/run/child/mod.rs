@@ -15,6 +15,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_term::arguments::child_command;
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, waitpgid,
 };
@@ -125,7 +126,7 @@ struct Group {
 impl Group {
     fn spawn(program: &OsStr, arguments: &[OsString], job: &Job<'_>) -> Result<Group, Failure> {
         let mut descendants = Descendants::new(job.runs_alone);
-        let mut command = Command::new(program);
+        let mut command = Command::from(child_command(program));
         command.env(&descendants.variable, "1");
         command.args(arguments).envs(job.env.clone());
         if job.input.is_some() {
@@ -137,7 +138,7 @@ impl Group {
             error,
         })?;
         let id = child.id().expect("the child has not been awaited");
-        let watchdog = Command::new("/bin/sh")
+        let watchdog = Command::from(child_command("/bin/sh"))
             .args([
                 "-c",
                 &format!("read _; {}", kill_script(id, &descendants.variable)),

@@ -56,7 +56,7 @@ async fn create(
                 ""
             }
         ));
-        output::print_line(format_args!("hstore-server join --token {token}"));
+        output::print_line(format_args!("HSTORE_TOKEN={token} hstore-server join"));
     }
     Ok(())
 }
