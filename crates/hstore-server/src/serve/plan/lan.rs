@@ -96,15 +96,15 @@ impl Found {
             return format!(
                 "cluster {label} at {address} uses TLS. Unless it has certificates of yours, run on {ip}:\n  \
                  hstore-server token create --cluster {id}\n\
-                 and then here, with the token that it prints:\n  \
-                 hstore-server join --token TOKEN"
+                 and then here, the command that it prints:\n  \
+                 HSTORE_TOKEN=TOKEN hstore-server join"
             );
         }
         // A shell would expand the brackets of an IPv6 address.
         let quote = if ip.is_ipv6() { "'" } else { "" };
         format!(
             "cluster {label} at {address} has no encryption, and is not verified. If you trust this network:\n  \
-             hstore-server join {quote}{address}{quote} --cluster {id} --insecure"
+             hstore-server join {quote}http://{address}{quote} --cluster {id} --insecure"
         )
     }
 }
