@@ -3,7 +3,7 @@
 //! A bracketed paste arrives as one input of several lines. For any other paste, rustyline's
 //! `buffer-redux` feature keeps the bytes that it has read beyond the first line.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use hstore_term::output::{eprint_line, eprint_text};
@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use super::commands::Commands;
 use super::helper::Helper;
+use super::history::SavedHistory;
 use crate::failure::Failure;
 
 const HISTORY_LINES_MAX: usize = 10_000;
@@ -54,6 +55,7 @@ impl Editor {
             .history_ignore_space(true)
             .auto_add_history(false)
             .build();
+        let saved = file.clone().map(|path| SavedHistory::open(path, &config));
         let mut readline: Readline<Helper, FileHistory> =
             Readline::with_config(config).map_err(failure)?;
         readline.set_helper(Some(helper));
@@ -72,7 +74,7 @@ impl Editor {
         let (event_tx, events) = mpsc::channel(1);
         std::thread::Builder::new()
             .name("line-editor".to_owned())
-            .spawn(move || serve(&mut readline, file.as_deref(), &prompt_rx, &event_tx))
+            .spawn(move || serve(&mut readline, saved, &prompt_rx, &event_tx))
             .map_err(|error| Failure::io("line editor thread", error))?;
         Ok((Editor { prompts, events }, printer))
     }
@@ -92,7 +94,7 @@ impl Editor {
 
 fn serve(
     readline: &mut Readline<Helper, FileHistory>,
-    file: Option<&Path>,
+    mut saved: Option<SavedHistory>,
     prompt_rx: &Receiver<(Prompt, bool)>,
     event_tx: &mpsc::Sender<rustyline::Result<String>>,
 ) {
@@ -103,7 +105,10 @@ fn serve(
         }
         let event = next_command(readline, &mut commands, &prompt);
         if let Ok(line) = &event {
-            super::history::record(readline.history_mut(), file, line);
+            let _is_repeated = readline.add_history_entry(line.as_str());
+            if let Some(saved) = &mut saved {
+                saved.record(line);
+            }
         }
         if event_tx.blocking_send(event).is_err() {
             return;

@@ -1,4 +1,7 @@
-//! The shell history file. It may contain stored values, so only its owner can read it.
+//! The shell's history file.
+//!
+//! Invariant: it holds no password and no value, which would outlive `compact --erase`. It does
+//! name keys and users, so only its owner can read it.
 
 use std::env;
 use std::ffi::OsString;
@@ -6,32 +9,113 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use hstore_term::arguments::secret_positions;
+use rustyline::Config;
 use rustyline::history::{FileHistory, History as _};
 
-/// Adds a line to the history and its file, unless the line may contain a password.
-pub(super) fn record(history: &mut FileHistory, file: Option<&Path>, line: &str) {
-    let added = !has_password(line) && history.add(line).unwrap_or(false);
-    if let Some(file) = file.filter(|_| added) {
-        // The line runs even if it cannot be saved.
-        let _ignored = history.append(file);
+use crate::args::{Command, ShellLine, User};
+use crate::words;
+
+/// The lines that later sessions can recall. The editor's own history has all lines of this session.
+pub(super) struct SavedHistory {
+    lines: FileHistory,
+    path: PathBuf,
+}
+
+impl SavedHistory {
+    pub(super) fn open(path: PathBuf, config: &Config) -> SavedHistory {
+        let mut lines = FileHistory::with_config(config);
+        let _starts_empty = lines.load(&path);
+        SavedHistory { lines, path }
+    }
+
+    /// Appends a line to the file, unless it may contain a password or a value.
+    pub(super) fn record(&mut self, line: &str) {
+        if is_harmless(line) && self.lines.add(line).unwrap_or(false) {
+            // The line runs even if it cannot be saved.
+            let _ignored = self.lines.append(&self.path);
+        }
     }
 }
 
-/// Looks for `--user NAME:PASSWORD` and for other clients' ways to pass a password. It searches the
-/// raw text, because a line that fails to parse contains the password too.
-fn has_password(line: &str) -> bool {
-    let line = line.to_ascii_lowercase();
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let is_login =
-        matches!(words[..], ["auth", next, ..] if !["enable", "disable", "status"].contains(&next));
-    let line = words.join(" ");
-    let colon_after = |word| line.find(word).is_some_and(|at| line[at..].contains(':'));
-    colon_after("--user")
-        || colon_after("user add")
-        || is_login
-        || words.contains(&"-a")
-        || line.contains("--pass")
-        || line.contains("--new-user-password")
+/// Returns whether `line` is a valid command whose arguments are only keys, names and options. Any
+/// word of an invalid line may be a secret.
+fn is_harmless(line: &str) -> bool {
+    let Ok(words) = words::split(line) else {
+        return false;
+    };
+    let Ok(ShellLine { global, command }) = ShellLine::parse_args(&words) else {
+        return false;
+    };
+    // A note reports an ignored value, and `--` introduces another program's arguments.
+    global.notes.is_empty()
+        && words.iter().all(|word| word != "--")
+        && secret_positions(&[&[OsString::new()], &words[..]].concat()).is_empty()
+        && !takes_value(&command)
+}
+
+fn takes_value(command: &Command) -> bool {
+    match command {
+        // etcdctl has `user add NAME:PASSWORD`.
+        Command::User(User::Add { name, .. } | User::Password { name }) => name.contains(':'),
+        Command::Append(_)
+        | Command::Cas(_)
+        | Command::Change(_)
+        | Command::Decr(_)
+        | Command::Elect(_)
+        | Command::Incr(_)
+        | Command::Lock(_)
+        | Command::Patch(_)
+        | Command::Register(_)
+        | Command::Set(_)
+        | Command::Txn(_)
+        | Command::Update(_) => true,
+        // There is no wildcard, so that a new command needs a decision.
+        Command::Alarm(_)
+        | Command::Auth(_)
+        | Command::Bench(_)
+        | Command::Clear
+        | Command::Compact(_)
+        | Command::Completion { .. }
+        | Command::Config(_)
+        | Command::Context(_)
+        | Command::Cp(_)
+        | Command::Delete(_)
+        | Command::Diff(_)
+        | Command::Doctor(_)
+        | Command::Edit { .. }
+        | Command::Exists { .. }
+        | Command::Exit
+        | Command::Expire { .. }
+        | Command::Export(_)
+        | Command::Function(_)
+        | Command::Get(_)
+        | Command::Hash(_)
+        | Command::History(_)
+        | Command::Import(_)
+        | Command::Keys { .. }
+        | Command::Leader { .. }
+        | Command::Lease(_)
+        | Command::List { .. }
+        | Command::Ls { .. }
+        | Command::Man { .. }
+        | Command::Member(_)
+        | Command::Mget { .. }
+        | Command::Mv(_)
+        | Command::Nodes
+        | Command::Read(_)
+        | Command::Revert(_)
+        | Command::Role(_)
+        | Command::Scan(_)
+        | Command::Scrub { .. }
+        | Command::Shell { .. }
+        | Command::Snapshot(_)
+        | Command::Status
+        | Command::Top(_)
+        | Command::Ttl { .. }
+        | Command::User(_)
+        | Command::Watch(_) => false,
+    }
 }
 
 /// Returns the history file, creating it if needed, or `None` if history is disabled or
@@ -94,8 +178,9 @@ mod tests {
     }
 
     #[test]
-    fn lines_with_passwords_are_not_saved() {
-        let (mut history, file) = (FileHistory::new(), tempfile::NamedTempFile::new().unwrap());
+    fn lines_with_passwords_or_values_are_not_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut history = SavedHistory::open(file.path().to_owned(), &Config::default());
         for line in [
             "get k --user root:secret",
             "--user='a b:secret' get k",
@@ -105,12 +190,21 @@ mod tests {
             "USER  ADD alice:secret",
             "AUTH alice secret",
             "user add alice --new-user-password secret",
+            "user password alice secret",
+            "set k secret",
+            "SET k secret",
+            "sett k secret",
+            "get k -v secret",
+            "cas k --if-value secret new",
+            "watch k -- login secret",
+            "# secret",
             "get a:b --user root",
+            "user password alice",
         ] {
-            record(&mut history, Some(file.path()), line);
+            history.record(line);
         }
         let saved = fs::read_to_string(&file).unwrap();
-        assert_eq!(saved, "#V2\nget a:b --user root\n");
+        assert_eq!(saved, "#V2\nget a:b --user root\nuser password alice\n");
     }
 
     #[test]
