@@ -12,7 +12,7 @@ mod client;
 mod cluster;
 mod credentials;
 mod deprecated;
-mod exposure;
+mod erasure;
 pub mod health;
 mod kv;
 mod lease;

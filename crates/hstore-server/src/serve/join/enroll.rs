@@ -305,7 +305,13 @@ pub(super) async fn connect_with(
 ) -> Result<AdminClient, CommandError> {
     let mut last_error = AdminError::unreachable(host, "the name resolves to no address");
     let mut attempts = Vec::new();
+    let scheme = if tls.is_none() && host.starts_with("http://") {
+        "http://"
+    } else {
+        ""
+    };
     for Candidate { host, address } in resolve_host(host).await? {
+        let host = format!("{scheme}{host}");
         let login = login.clone();
         attempts.push(async move { AdminClient::connect_with(address, &host, tls, login).await });
     }

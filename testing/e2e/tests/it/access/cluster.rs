@@ -150,7 +150,7 @@ impl Holder<'_> {
         let peer = laptop.addresses("announced").peer;
         let added = cluster.cli(format!("member add {peer} --learner -o json"));
         let mut holder = Holder {
-            announced: added.json()["id"].to_string().replace('"', ""),
+            announced: added.json()["members"][0]["id"].to_string(),
             login_token: String::new(),
             join_token: Value::Null,
             joins: Cell::new(0),
@@ -412,6 +412,10 @@ impl Holder<'_> {
                 "{flags} {}",
                 supplied_flags(cluster.mode, &cluster.world, name)
             );
+        }
+        if cluster.mode == Mode::AllowedName && credential != Credential::PeerCertificate {
+            // The port closes the connection like a node that is stopping, so `join` would retry.
+            flags += " --wait=1ms";
         }
         if cluster.mode != Mode::Plaintext {
             command.env("HSTORE_CACERT", cluster.ca());
