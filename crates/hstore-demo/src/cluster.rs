@@ -79,7 +79,7 @@ impl DemoCluster {
             directory: directory.path().to_owned(),
             flags: settings(nodes),
         };
-        let mut proxy = Proxy::new();
+        let mut proxy = Proxy::with_filter(crate::owner::is_owners);
         proxy.origins().expect_greetings();
         let (mut processes, mut clients, mut all) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=nodes {

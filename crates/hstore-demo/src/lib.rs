@@ -19,6 +19,7 @@ mod front;
 mod ledger;
 mod network;
 pub mod node;
+mod owner;
 #[doc(hidden)]
 pub mod platform;
 mod process;

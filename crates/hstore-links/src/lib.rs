@@ -26,6 +26,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 pub use addresses::Addresses;
@@ -43,7 +44,11 @@ pub struct Proxy {
     links: Arc<Links>,
     origins: Arc<Origins>,
     listeners: JoinSet<()>,
+    filter: Filter,
 }
+
+/// Returns whether an accepted connection may be relayed.
+pub type Filter = fn(&TcpStream) -> bool;
 
 /// Maps an advertised address to the node behind it.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +65,13 @@ struct Route {
 impl Proxy {
     /// Creates a proxy with no nodes.
     pub fn new() -> Proxy {
+        Proxy::with_filter(|_client| true)
+    }
+
+    /// Creates a proxy that closes the connections which `filter` rejects.
+    pub fn with_filter(filter: Filter) -> Proxy {
         Proxy {
+            filter,
             links: Arc::new(Links::new()),
             origins: Arc::new(Origins::default()),
             listeners: JoinSet::new(),
@@ -89,7 +100,8 @@ impl Proxy {
     fn add_route(&mut self, route: Route) -> io::Result<()> {
         listener::check_bind(route)?;
         let (links, origins) = (Arc::clone(&self.links), Arc::clone(&self.origins));
-        self.listeners.spawn(listener::serve(route, links, origins));
+        self.listeners
+            .spawn(listener::serve(route, links, origins, self.filter));
         Ok(())
     }
 

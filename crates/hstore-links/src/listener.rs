@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::relay::{self, Endpoints};
-use crate::{Links, Origins, Route, ports};
+use crate::{Filter, Links, Origins, Route, ports};
 
 /// The initial interval between checks for whether the node is listening again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -31,7 +31,7 @@ pub(crate) fn check_bind(route: Route) -> io::Result<()> {
 }
 
 /// Serves `route` until the task is aborted, which also closes all of its connections.
-pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>) {
+pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>, filter: Filter) {
     let node_down = Arc::new(Notify::new());
     let mut relays = JoinSet::new();
     loop {
@@ -55,6 +55,9 @@ pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>
             let Ok((mut client, _from)) = accepted else {
                 continue;
             };
+            if !filter(&client) {
+                continue;
+            }
             let (links, origins) = (Arc::clone(&links), Arc::clone(&origins));
             let node_down = Arc::clone(&node_down);
             relays.spawn(async move {

@@ -2,7 +2,7 @@
 //! running node, so the dashboard survives the failure of any node.
 //!
 //! Invariants:
-//! - It listens on loopback only.
+//! - It listens on loopback only, and serves only its owner and root.
 //! - It rejects unknown `Host` headers and cross-origin requests with side effects.
 //! - The number of connections and the sizes of headers and bodies are bounded.
 //! - Manual actions are rejected while a story is running.
@@ -32,6 +32,7 @@ use tonic::body::Body;
 
 use self::command::PanelCommand;
 use super::cluster::DemoCluster;
+use super::owner::is_owners;
 use super::story::{self, Pace, StepState, Story, StoryReport};
 use super::workload::Recorder;
 
@@ -92,9 +93,10 @@ impl Frontend {
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
             };
             match accepted {
-                Ok((stream, _from)) => {
+                Ok((stream, _from)) if is_owners(&stream) => {
                     connections.spawn(Arc::clone(&self).serve_connection(stream));
                 }
+                Ok(_another_user) => {}
                 Err(_error) => sleep(ACCEPT_BACKOFF).await,
             }
         }

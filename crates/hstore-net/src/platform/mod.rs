@@ -25,6 +25,17 @@ pub enum SocketOwner {
     Unsupported,
 }
 
+impl SocketOwner {
+    /// Returns whether the socket must be taken for that of a user other than this process's or root.
+    pub fn is_another_user(self) -> bool {
+        match self {
+            SocketOwner::User(user) => user != 0 && user != rustix::process::geteuid().as_raw(),
+            SocketOwner::Closed => true,
+            SocketOwner::Unsupported => false,
+        }
+    }
+}
+
 /// A process of this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {

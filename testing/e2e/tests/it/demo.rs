@@ -13,7 +13,8 @@ use hstore_harness::process;
 use rustix::process::kill_process;
 
 use crate::harness::{
-    Process, Signal, TIMEOUT, World, assert_contains, poll, runtime, server_binary, until, wait_for,
+    OTHER_USER, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require, runtime,
+    server_binary, until, wait_for,
 };
 
 /// A running `hstore-server demo` process. Its child processes exit with it.
@@ -218,6 +219,21 @@ fn dashboard_injects_and_heals_faults_and_survives_node_failure() {
     });
     assert!(passed, "{:#}", demo.state());
     assert_eq!(demo.state()["writes"]["lost"], 0);
+}
+
+#[test]
+fn another_user_cannot_reach_a_node_through_the_demo() {
+    require!(probe(&format!("setpriv {OTHER_USER} curl --version")));
+    let world = World::new();
+    let demo = Demo::start(&world);
+    let relay = demo.state()["nodes"][0]["client"].clone();
+    for address in [&demo.address(), relay.as_str().unwrap()] {
+        for (user, is_served) in [(OTHER_USER, false), ("--reuid=0", true)] {
+            let curl = format!("{user} curl -s --noproxy * http://{address}/cluster/config");
+            let output = world.run(&mut world.command("setpriv", curl));
+            assert_eq!(output.code == 0, is_served, "{output:?}");
+        }
+    }
 }
 
 #[test]

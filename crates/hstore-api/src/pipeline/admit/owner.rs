@@ -6,7 +6,7 @@
 use hstore_core::auth::Auth;
 use hstore_core::error::ErrorCode;
 use hstore_proto::status;
-use hstore_term::platform::{SocketOwner, socket_owner};
+use hstore_term::platform::socket_owner;
 use hstore_tls::{Caller, SocketPair};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -38,17 +38,14 @@ pub(crate) async fn check(caller: &Caller, auth: &Auth) -> Result<(), Status> {
         let detail = format!("cannot identify the user of this connection: {error}");
         status::failure(ErrorCode::Overloaded, detail)
     })?;
-    let owner = rustix::process::geteuid().as_raw();
-    match found {
-        SocketOwner::User(user) if user == owner || user == 0 => Ok(()),
-        SocketOwner::Unsupported => Ok(()),
-        SocketOwner::User(_) | SocketOwner::Closed => {
-            let code = ErrorCode::PermissionDenied;
-            let detail = format!(
-                "without authentication, only the user who runs this node (UID {owner}) and root \
-                 can manage it. Use one of those accounts, or have them enable authentication"
-            );
-            Err(with_remedy(code, status::text(code), detail))
-        }
+    if !found.is_another_user() {
+        return Ok(());
     }
+    let owner = rustix::process::geteuid().as_raw();
+    let code = ErrorCode::PermissionDenied;
+    let detail = format!(
+        "without authentication, only the user who runs this node (UID {owner}) and root can \
+         manage it. Use one of those accounts, or have them enable authentication"
+    );
+    Err(with_remedy(code, status::text(code), detail))
 }

@@ -3,9 +3,7 @@
 use hstore_proto::hstore::v1::AllocateNodeRequest;
 use prost::Message as _;
 
-use crate::harness::{Node, World, http, probe, require};
-
-const OTHER_USER: &str = "--reuid=65534 --regid=65534 --clear-groups";
+use crate::harness::{Node, OTHER_USER, World, http, probe, require};
 
 /// Runs curl as another user, and returns the head and the body of the response.
 fn curl(world: &World, args: &[&str], body: &[u8]) -> String {

@@ -25,7 +25,7 @@ pub(crate) use network::{Host, Network};
 pub(crate) use node::{Node, await_leader, host_list, restart_all};
 pub(crate) use noise::noise;
 pub(crate) use output::{CommandOutput, assert_contains, parse_json};
-pub(crate) use prerequisites::{ETCD, ETCDCTL, STRACE, probe, require};
+pub(crate) use prerequisites::{ETCD, ETCDCTL, OTHER_USER, STRACE, probe, require};
 pub(crate) use world::{Args, World, cli_binary, closed_address, files_under, server_binary};
 
 /// Runs `check` for all `cases` at once. This is for cases that each wait for a timeout.

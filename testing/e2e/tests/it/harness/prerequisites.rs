@@ -6,6 +6,9 @@ pub(crate) const ETCD: &str = "etcd --version";
 pub(crate) const ETCDCTL: &str = "etcdctl version";
 pub(crate) const STRACE: &str = "strace -f --seccomp-bpf -o /dev/null true";
 
+/// The options with which `setpriv` runs a program as another user.
+pub(crate) const OTHER_USER: &str = "--reuid=65534 --regid=65534 --clear-groups";
+
 /// Checks that a command line runs successfully.
 pub(crate) fn probe(line: &str) -> anyhow::Result<String> {
     let mut words = line.split(' ');

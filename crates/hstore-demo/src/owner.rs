@@ -1,0 +1,10 @@
+//! Keeps the host's other users out. A node takes whatever the demo forwards for its owner's request.
+
+use hstore_term::platform::socket_owner;
+use tokio::net::TcpStream;
+
+/// Returns whether `stream` was opened by the user who runs the demo, or by root.
+pub(crate) fn is_owners(stream: &TcpStream) -> bool {
+    let find = || socket_owner(stream.peer_addr()?, stream.local_addr()?);
+    find().is_ok_and(|owner| !owner.is_another_user())
+}
