@@ -4,26 +4,33 @@
 //! administrator gave it: a certificate that only nodes get, or an announced peer address. Any other
 //! node must log in as root on the client port.
 
+use futures::future::join_all;
+use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
+use hstore_core::id::Incarnation;
+use hstore_core::peer_url::host_port;
+use hstore_proto::status;
 use hstore_tls::Port;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::ClusterService;
-use super::allocation::{find_reservation, is_among};
+use super::allocation::{find_reservation, is_among, resolve};
 use crate::errors::with_remedy;
 use crate::pipeline::admit::owner;
 use crate::pipeline::call::{CallContext, Connection};
 use crate::services::survey::MEMBER_REPORT_TIMEOUT;
 
 impl ClusterService {
-    /// Fails unless the node `name` may join with the peer address `address`. This node must have
-    /// caught up, so that it knows whether authentication is enabled.
+    /// Fails unless the node `name` may join with the peer address `address`. `serving` is its
+    /// incarnation, once it serves that address. This node must have caught up, so that it knows
+    /// whether authentication is enabled.
     pub(super) async fn admit(
         &self,
         connection: &Connection,
         name: &str,
         address: &str,
+        serving: Option<Incarnation>,
         call: &CallContext,
     ) -> Result<(), Status> {
         let caller = &connection.caller;
@@ -35,20 +42,29 @@ impl ClusterService {
             let detail = format!(
                 "authentication is enabled, and no member was added with the peer address \
                  {address}. Run `hstore-cli member add` or `etcdctl member add` first, or join \
-                 with --user root"
+                 through a client port with --user root"
             );
             let text = "hstore: the node may not join";
             Err(with_remedy(ErrorCode::AuthFailed, text, detail))
         } else {
             owner::check(caller, &auth).await
         };
-        if result.is_err() && self.is_announced(name, address, call.deadline).await? {
-            return Ok(());
+        if result.is_ok() || !self.is_announced(name, address, call.deadline).await? {
+            return result;
         }
-        result
+        // A node that only claims the address would remain as a member that never responds.
+        if let Some(incarnation) = serving
+            && !self.responds_at(address, incarnation).await
+        {
+            let detail = format!(
+                "the joining node does not respond at {address}. Check its --advertise and \
+                 --advertise-peer"
+            );
+            return Err(status::failure(ErrorCode::Timeout, detail));
+        }
+        Ok(())
     }
 
-    /// The cluster sends its data to the address, so it is of no use to a node that only claims it.
     async fn is_announced(
         &self,
         name: &str,
@@ -73,5 +89,19 @@ impl ClusterService {
             }
         }
         Ok(is_among(address, &vacant).await)
+    }
+
+    async fn responds_at(&self, address: &str, incarnation: Incarnation) -> bool {
+        let Ok(tls) = self.security.peer_dialer(address) else {
+            return false;
+        };
+        let (host, tls) = (host_port(address), tls.as_ref());
+        let sockets = resolve(host).await.unwrap_or_default();
+        let probes = sockets.into_iter().map(|socket| async move {
+            let node = AdminClient::connect_with(socket, host, tls, None).await?;
+            node.probe().await
+        });
+        let mut responses = join_all(probes).await.into_iter().flatten();
+        responses.any(|response| response.incarnation == incarnation.0)
     }
 }

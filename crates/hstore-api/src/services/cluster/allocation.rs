@@ -134,7 +134,7 @@ pub(super) async fn is_among(own: &str, addresses: &[String]) -> bool {
 }
 
 /// Returns `None` while the lookup is still running, and no address if it has failed.
-async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
+pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     let Ok(address) = address.parse::<Address>() else {
         return Some(Vec::new());
     };

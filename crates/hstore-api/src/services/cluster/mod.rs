@@ -93,8 +93,8 @@ implement!(
                 .await?;
             validate::address(&request.peer_address).map_err(invalid_request)?;
             require_root(&self.node, &call.principal, call.deadline).await?;
-            let admission = self.admit(&connection, &request.name, &request.peer_address, &call);
-            Box::pin(admission).await?;
+            let (name, address) = (&request.name, &request.peer_address);
+            Box::pin(self.admit(&connection, name, address, None, &call)).await?;
             let (node, security) = (&self.node, &self.security);
             let allocation =
                 Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
@@ -123,8 +123,9 @@ implement!(
             require_root(&self.node, &call.principal, call.deadline).await?;
             // The leader checks the incarnation of a member that moves or continues its join.
             if !moved && !self.node.roster().membership.members.contains_key(&node) {
-                let admission = self.admit(&connection, &member.name, &member.peer_address, &call);
-                Box::pin(admission).await?;
+                let (name, address) = (&member.name, &member.peer_address);
+                let serving = Some(member.incarnation);
+                Box::pin(self.admit(&connection, name, address, serving, &call)).await?;
             }
             if moved {
                 let result = self.node.move_member(node, member, call.deadline).await;

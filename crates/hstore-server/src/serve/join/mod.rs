@@ -41,7 +41,7 @@ pub(crate) struct JoinHosts {
     cluster: ClusterId,
     /// Set if the hosts are peer addresses, which are contacted with this node's certificate.
     peers: Option<Security>,
-    /// The way in if the peer port refuses this node.
+    /// The way in if the cluster refuses this node.
     login: Option<RootLogin>,
     /// Whether it has.
     is_refused: bool,
@@ -133,13 +133,19 @@ impl JoinHosts {
         Ok(node)
     }
 
-    /// Switches to the client ports if `error` is the first refusal by a peer port, and this node
-    /// can log in. Returns whether it did.
-    fn switch_to_login(&mut self, error: &CommandError) -> bool {
-        let can_switch = self.peers.is_some() && self.login.is_some();
-        can_switch
-            && error.code == ErrorCode::AuthFailed
-            && !std::mem::replace(&mut self.is_refused, true)
+    /// Returns whether `error` is a refusal after which there is another way in, and selects that.
+    fn try_another_way(&mut self, error: &CommandError) -> bool {
+        match error.code {
+            ErrorCode::AuthFailed | ErrorCode::UserEmpty if self.login.is_some() => {
+                !std::mem::replace(&mut self.is_refused, true)
+            }
+            // The user may have named a peer port, which needs no login, unlike the other hosts.
+            ErrorCode::UserEmpty if self.hosts.len() > 1 => {
+                self.hosts.remove(self.next % self.hosts.len());
+                true
+            }
+            _ => false,
+        }
     }
 
     fn advance(&mut self) {
@@ -181,7 +187,7 @@ pub(crate) async fn allocate(
                     NodeId(response.node_id),
                 ));
             }
-            Err(error) if hosts.switch_to_login(&error) => {}
+            Err(error) if hosts.try_another_way(&error) => {}
             Err(error) if is_transient(&error) && started_at.elapsed() < STALL_TIMEOUT => {
                 let is_slow = started_at.elapsed() > REPORT_INTERVAL;
                 if (is_slow || error.code == ErrorCode::MembershipBusy) && !is_reported {
@@ -216,12 +222,15 @@ pub(crate) async fn become_member(
         };
         match result {
             Ok(()) => return Ok(()),
-            Err(error) if hosts.switch_to_login(&error) => {}
+            Err(error) if hosts.try_another_way(&error) => {}
             Err(error) if is_transient(&error) && !timer.is_stalled() => {
                 if error.code == ErrorCode::MembershipBusy {
                     reporter.once("waiting for voters that are not responding");
                 } else {
                     hosts.advance();
+                }
+                if error.code == ErrorCode::Timeout {
+                    reporter.once(&format!("retrying: {}", error.message()));
                 }
                 tracing::debug!(fault = %error, "retrying join");
                 sleep(RETRY_DELAY).await;
@@ -328,7 +337,7 @@ impl<F: Fn() -> u64> StallTimer<F> {
 /// Reports join progress, with deduplication and rate limiting.
 struct JoinReporter {
     progress: Progress,
-    reported: Vec<&'static str>,
+    reported: Vec<String>,
     next_report: Instant,
 }
 
@@ -341,9 +350,9 @@ impl JoinReporter {
         }
     }
 
-    fn once(&mut self, text: &'static str) {
-        if !self.reported.contains(&text) {
-            self.reported.push(text);
+    fn once(&mut self, text: &str) {
+        if !self.reported.iter().any(|it| it == text) {
+            self.reported.push(text.to_owned());
             self.progress.report(&format!("  {text}"));
         }
     }

@@ -1,4 +1,4 @@
-//! Joins as root through a client port, for a node that the peer port has refused.
+//! Joins as root through a client port, for a node that the cluster has refused.
 
 use std::path::PathBuf;
 

@@ -106,17 +106,19 @@ impl Locator<'_> {
             && (hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)));
         let find_among = async |hosts: &[String]| {
             if is_secure || settings.join_peers {
-                self.credentials
-                    .find(hosts, settings.cluster.as_deref())
-                    .await
-            } else {
-                self.find_as_user(host.as_deref(), hosts).await
+                return self.find_as_node(hosts).await;
+            }
+            // A node that chooses a free port on this machine cannot have been announced.
+            let may_be_admitted = !hosts.is_empty()
+                || settings.peer_listen.is_some()
+                || settings.security.root_password_file.is_some();
+            match self.find_as_user(host.as_deref(), hosts).await {
+                Err(error) if error.code == ErrorCode::UserEmpty && may_be_admitted => {
+                    self.find_as_node(hosts).await
+                }
+                result => result,
             }
         };
-        if (is_secure || settings.join_peers) && hosts.is_empty() {
-            let local = self.registry.running().into_iter();
-            hosts.extend(local.map(|node| node.peer_address));
-        }
         match find_among(&hosts).await {
             Err(error) if may_browse && is_absent(&error) => {
                 let hosts = self.browse(is_secure).await;
@@ -145,6 +147,17 @@ impl Locator<'_> {
             Some(host)
         });
         join_all(related).await.into_iter().flatten().collect()
+    }
+
+    /// Finds the cluster through the peer ports of `hosts`, or else of the local nodes.
+    async fn find_as_node(&self, hosts: &[String]) -> Result<ClusterView, CommandError> {
+        let mut hosts = hosts.to_vec();
+        if hosts.is_empty() {
+            let local = self.registry.running().into_iter();
+            hosts.extend(local.map(|node| node.peer_address));
+        }
+        let wanted = self.settings.cluster.as_deref();
+        Box::pin(self.credentials.find(&hosts, wanted)).await
     }
 
     /// Finds the cluster through client ports, with the user's credentials.

@@ -38,8 +38,33 @@ fn address_of_a_member_admits_a_node_only_while_that_member_is_down() {
     assert_contains(&output, "member add");
 
     second.kill();
+    // It keeps trying, because its name may not resolve to it yet.
+    let peer = &first.record().peer_address;
+    let mut claimant = world.launch("n4", format!("join {peer} {claim}"));
+    claimant.process.await_output("does not respond at");
+    wait_for("it has tried again, past the client ports", || {
+        let log = fs::read_to_string(first.data.join("audit/changes.log")).unwrap();
+        log.matches(r#""result":"timeout""#).count() > 1
+    });
+    claimant.kill();
+    assert!(!first.cli_as("root", "member list").ok().contains("n4"));
+
     fs::remove_dir_all(&second.data).unwrap();
     join_peer_port(&world, "n2", &first, "").ready();
+}
+
+#[test]
+fn command_that_member_add_prints_needs_no_login() {
+    let world = World::new();
+    let first = world.start("n1", "");
+    first.enable_auth();
+    let added = first.cli_as("root", format!("member add {}", world.addresses("n2").peer));
+    let (_, command) = added.stderr.split_once("hstore-server ").unwrap();
+    // The harness passes that address itself.
+    let (_, cluster) = command.trim().rsplit_once(' ').unwrap();
+    world
+        .launch("n2", format!("join --cluster {cluster}"))
+        .ready();
 }
 
 #[test]
@@ -52,6 +77,12 @@ fn file_with_the_root_password_admits_a_node() {
         join_peer_port(&world, "n2", &first, "--root-password-file wrong.txt").wait_exit();
     assert_eq!(refused.0, 6, "{}", refused.1);
     join_peer_port(&world, "n2", &first, "--root-password-file root.txt").ready();
+    // A plaintext peer port is a seed like any other.
+    let seeds = [first.record().peer_address.clone(), first.address()];
+    for (name, seed) in ["n3", "n4"].into_iter().zip(seeds) {
+        let start = format!("start --replica --seeds {seed} --root-password-file root.txt");
+        world.launch(name, start).ready();
+    }
 }
 
 #[test]
