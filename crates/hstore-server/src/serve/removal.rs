@@ -91,11 +91,7 @@ pub(super) fn remove_keys(data: &Path, identity: &Identity) -> Result<(), Comman
         if let Err(error) = rewrite(&dir, identity) {
             failures.push(format!("{} ({})", output::path(&dir), error.message()));
         }
-        failures.extend(
-            fragments(&dir)
-                .iter()
-                .map(|it| output::path(it).to_string()),
-        );
+        failures.extend(fragments(&dir).iter().map(|it| output::path(it)));
     }
     if !failures.is_empty() {
         return Err(keys_remain(data, &failures.join(", ")));

@@ -44,6 +44,9 @@ const THREAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed for a non-graceful stop.
 const STOP_NOW_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// Time allowed for a node whose join was refused to hear of its removal from a peer.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+
 enum StopCause {
     Requested(ShutdownMode),
     Signal(&'static str),
@@ -102,8 +105,14 @@ pub(crate) async fn wait(
         };
         output::eprint_line(format_args!("\nnode {} {action}", server.member.name));
     }
-    let is_removed =
-        matches!(cause, StopCause::Failed(StopReason::Removed)) && server.node.halted().is_none();
+    let is_removed = match &cause {
+        StopCause::Failed(reason) => *reason == StopReason::Removed,
+        // The seed also answers a join this way if it was removed itself, so the peers must confirm.
+        StopCause::NotReady(error) if error.code == ErrorCode::NodeRemoved => {
+            timeout(REMOVAL_TIMEOUT, server.node.failed()).await == Ok(StopReason::Removed)
+        }
+        _ => false,
+    } && server.node.halted().is_none();
     if is_removed {
         removal::record(&server.data, &server.identity);
     }
