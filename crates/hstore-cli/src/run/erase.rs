@@ -1,7 +1,7 @@
 //! `compact --erase`: makes every member remove the compacted values from its files.
 //!
 //! Invariant: the command succeeds only if it has erased every member that it saw at any time, and
-//! has listed the members again after the last one.
+//! has listed the members again after the last one. A member that still runs etcd counts as missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use hstore_client::dns::await_lookup;
 use hstore_client::v1::ClusterDescription;
 use hstore_client::{Client, Error, ErrorCode, KeyRange, MemberRef, Read, Revision};
+use hstore_doctor::Takeover;
 use tokio::time::sleep;
 
 use crate::failure::Failure;
@@ -45,6 +46,7 @@ async fn erase_all(client: &Client, revision: Revision) -> Result<Vec<ErasureRow
     let mut schedule = Schedule::default();
     let mut members = BTreeMap::new();
     let mut rows = BTreeMap::new();
+    let mut on_etcd = BTreeSet::new();
     let mut view = Ok(client.describe().await?);
     loop {
         if let Ok(view) = &view {
@@ -56,7 +58,7 @@ async fn erase_all(client: &Client, revision: Revision) -> Result<Vec<ErasureRow
             break;
         };
         let member = &members[&id];
-        let remaining = erase(client, member, revision).await;
+        let remaining = erase(client, member, revision, &mut on_etcd).await;
         let row = ErasureRow {
             remaining: remaining.unwrap_or_else(|error| vec![format!("all files: {error}")]),
             name: member.name.clone(),
@@ -68,7 +70,11 @@ async fn erase_all(client: &Client, revision: Revision) -> Result<Vec<ErasureRow
         name: "new members".to_owned(),
         remaining: vec![format!("cannot list the members: {error}")],
     });
-    Ok(rows.into_values().chain(unknown).collect())
+    let on_etcd = on_etcd.into_iter().map(|name| ErasureRow {
+        name,
+        remaining: vec!["all files: it still runs etcd. Finish the takeover".to_owned()],
+    });
+    Ok(rows.into_values().chain(on_etcd).chain(unknown).collect())
 }
 
 /// Decides the order of the members, by their IDs.
@@ -106,14 +112,20 @@ async fn current_view(client: &Client) -> Result<ClusterDescription, Error> {
     client.describe().await
 }
 
+/// Erases `member`, and adds the members that it knows to run etcd to `on_etcd`.
 async fn erase(
     client: &Client,
     member: &MemberRef,
     revision: Revision,
+    on_etcd: &mut BTreeSet<String>,
 ) -> Result<Vec<String>, Error> {
     await_lookup(&member.addresses).await;
     let client = client.only_member(member)?;
     probe(&client).await?;
+    let (_identity, takeover) = client.probe_takeover().await?;
+    if let Some(takeover) = takeover.and_then(Takeover::from_json) {
+        on_etcd.extend(takeover.on_etcd);
+    }
     let (erasing, probing) = (
         client.clone().with_timeout(MEMBER_TIMEOUT),
         client.with_timeout(PROBE_TIMEOUT),

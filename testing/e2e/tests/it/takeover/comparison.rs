@@ -102,3 +102,34 @@ fn running_etcd_and_late_member_are_compared_after_a_compaction() {
     a.await_output("data on c differed");
     await_value(&world, "c", "marker");
 }
+
+#[test]
+fn erasure_is_partial_while_a_member_runs_etcd() {
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
+    let (cluster, [a, b, c]) = start_with_marker(&world, &program);
+    drop(a);
+    let _a = cluster.start("a");
+    put(&world, "a", "k");
+    drop(b);
+    let _b = cluster.start("b");
+    let host = client(&world, "a");
+    wait_for("a and b have taken over", || {
+        let status = world.cli(format!("-h {host} status")).stdout;
+        status.contains("joining; 3 voters; still on etcd: c")
+    });
+    let erase = |names: &[&str]| {
+        for name in names {
+            let _not_yet = fs::remove_dir_all(world.data(name).join("before-hstore"));
+        }
+        world.cli(format!("-h {host} compact --erase"))
+    };
+    let output = erase(&["a", "b"]);
+    output.failed(8, "partial");
+    assert!(output.stdout.contains("still runs etcd"), "{output:?}");
+
+    drop(c);
+    let _c = cluster.start("c");
+    assert_one_cluster_with(&world, "marker");
+    wait_for("the erasure succeeds", || erase(&["a", "b", "c"]).code == 0);
+}
