@@ -22,7 +22,7 @@ impl EtcdEndpoint {
     /// Parses an endpoint. Without a scheme, it uses TLS if `has_tls_files` is set.
     pub(super) fn parse(text: &str, has_tls_files: bool) -> Result<EtcdEndpoint, CommandError> {
         let address: Address = text.parse().map_err(|error: hstore_net::error::Error| {
-            command_error!(InvalidArgument, "invalid etcd endpoint `{text}`: {error}")
+            command_error!(InvalidArgument, "invalid etcd endpoint: {error}")
         })?;
         Ok(EtcdEndpoint {
             is_encrypted: address.uses_tls().unwrap_or(has_tls_files),

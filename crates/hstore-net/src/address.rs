@@ -135,6 +135,12 @@ impl FromStr for Address {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Address, Error> {
+        if let Some((_login, host)) = text.rsplit_once('@') {
+            return Err(Error::InvalidAddress {
+                text: format!("...@{host}"),
+                why: "an address cannot have a user name or password",
+            });
+        }
         let invalid = |reason| Error::InvalidAddress {
             text: text.to_owned(),
             why: reason,

@@ -215,6 +215,12 @@ pub(crate) async fn resolve_host(host: &str) -> Result<Vec<Candidate>, CommandEr
         (bare.starts_with(':') && !bare.starts_with("::")).then(|| format!("127.0.0.1{bare}"));
     let resolved = hstore_discovery::resolve(local.as_deref().unwrap_or(bare), CLIENT_PORT).await;
     resolved.map_err(|error| match error {
+        ResolveError::Invalid(_) if host.contains('@') => {
+            command_error!(
+                InvalidArgument,
+                "an address cannot have a user name or password"
+            )
+        }
         ResolveError::Invalid(_) => {
             command_error!(InvalidArgument, "\"{host}\" is not HOST or HOST:PORT")
         }

@@ -152,3 +152,17 @@ fn password_argument_reaches_neither_the_process_list_nor_a_child() {
         assert!(!seen.contains(PASSWORD));
     }
 }
+
+#[test]
+fn password_in_an_address_is_not_repeated() {
+    let world = World::new();
+    let url = "http://root:hunter2@127.0.0.1:1";
+    for output in [
+        world.cli(format!("-h {url} get k")),
+        world.server(format!("-h {url} list")),
+        world.server(format!("import-etcd {url}")),
+    ] {
+        assert_contains(&output.stderr, "cannot have a user name or password");
+        assert!(!output.stderr.contains("hunter2"), "{output:?}");
+    }
+}
