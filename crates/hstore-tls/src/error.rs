@@ -65,8 +65,8 @@ pub enum TrustError {
     TokenMissing,
     /// The cluster does not know the token.
     #[error(
-        "the join token is unknown or was revoked. Create one on any member with hstore-server \
-         token create"
+        "the join token is unknown or was revoked, or its creator's access has ended. \
+         Create one on any member with hstore-server token create"
     )]
     TokenUnknown,
     /// The token has expired.

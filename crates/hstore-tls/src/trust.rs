@@ -345,6 +345,11 @@ impl Trust {
         self.tokens.retain(|token| !token.is_orphaned(auth));
     }
 
+    /// Revokes the tokens that `user` created.
+    pub fn revoke_tokens_of(&mut self, user: &str) {
+        self.tokens.retain(|token| token.created_by != user);
+    }
+
     /// Revokes the token with this ID.
     pub fn revoke_token(&mut self, id: &str) -> Result<(), TrustError> {
         let index = self.tokens.iter().position(|token| token.info().id == id);

@@ -18,7 +18,7 @@ use hstore_tls::Trust;
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
-use super::trust::TrustService;
+use super::trust::{TrustService, revoke_tokens};
 use crate::errors::{node_error, with_remedy};
 use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::audit::{AuditLog, name_credential};
@@ -108,9 +108,16 @@ implement!(
         ) -> RpcResult<RevokeCredentialsResponse> {
             let call = self.authorize(&request).await?;
             self.require_own_ca()?;
-            let command = match request.into_inner().target {
-                Some(Target::Serial(id)) => CredentialsCommand::Revoke { id },
-                Some(Target::User(user)) => CredentialsCommand::RevokeUser { user: user.into() },
+            let node = &self.trust.node;
+            let (holder, command) = match request.into_inner().target {
+                Some(Target::Serial(id)) => (
+                    holder_of(&node.auth(), id),
+                    CredentialsCommand::Revoke { id },
+                ),
+                Some(Target::User(name)) => {
+                    let user = name.as_str().into();
+                    (Some(name), CredentialsCommand::RevokeUser { user })
+                }
                 None => {
                     return Err(status::failure(
                         ErrorCode::InvalidArgument,
@@ -118,7 +125,14 @@ implement!(
                     ));
                 }
             };
-            propose_credentials(&self.trust.node, &call, command).await?;
+            // Whoever had the credentials may have created join tokens, and can until they end.
+            // Afterward, a repeated request would no longer find the user of a serial number.
+            let holder = holder.filter(|name| !name.is_empty());
+            let revoke =
+                |trust: &mut Trust| holder.iter().for_each(|it| trust.revoke_tokens_of(it));
+            revoke_tokens(node, call.deadline, revoke).await?;
+            propose_credentials(node, &call, command).await?;
+            revoke_tokens(node, call.deadline, revoke).await?;
             Ok(Response::new(RevokeCredentialsResponse {}))
         }
 
@@ -164,6 +178,15 @@ implement!(
         }
     }
 );
+
+/// Returns the user who has the credential `id`.
+fn holder_of(auth: &Auth, id: u64) -> Option<String> {
+    let has_it = |name: &&str| {
+        auth.user(name)
+            .is_some_and(|it| it.credential(id).is_some())
+    };
+    auth.users().find(has_it).map(str::to_owned)
+}
 
 fn list(auth: &Auth, authority: Option<u64>) -> ListCredentialsResponse {
     let mut response = ListCredentialsResponse::default();

@@ -354,19 +354,26 @@ pub(crate) async fn record_removal(node: &Node, call: &CallContext) {
 
 /// Revokes the join tokens of users who are no longer administrators.
 pub(crate) async fn revoke_orphaned_tokens(node: &Node, deadline: Instant) -> Result<(), Status> {
+    let revoke = |trust: &mut Trust| trust.revoke_orphaned_tokens(&node.auth());
+    revoke_tokens(node, deadline, revoke).await
+}
+
+/// Changes the join tokens with the node's own rights, if the cluster has a CA.
+pub(crate) async fn revoke_tokens(
+    node: &Node,
+    deadline: Instant,
+    revoke: impl Fn(&mut Trust),
+) -> Result<(), Status> {
     if node.subscribe_trust().borrow().version == 0 {
         return Ok(());
     }
-    // The caller may have deleted its own user.
+    // The caller may have ended its own access.
     let call = CallContext {
         deadline,
         ..CallContext::internal()
     };
-    let revoke = |state: &mut State| {
-        state.trust()?.revoke_orphaned_tokens(&node.auth());
-        Ok(())
-    };
-    Box::pin(update(node, &call, revoke)).await.map(drop)
+    let change = |state: &mut State| state.trust().map(&revoke);
+    Box::pin(update(node, &call, change)).await.map(drop)
 }
 
 /// A decoded trust document.

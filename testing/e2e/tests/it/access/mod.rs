@@ -120,7 +120,7 @@ impl Mode {
             Event::PasswordChanged => &[Password, LoginToken],
             Event::SigningKeyRotated => &[LoginToken],
             Event::MemberRemoved => &[Announcement, MemberFiles],
-            Event::CertificateRevoked if self != Mode::Plaintext => &[Certificate],
+            Event::CertificateRevoked if self != Mode::Plaintext => &[Certificate, JoinToken],
             Event::JoinTokenRevoked if self.has_own_ca() => &[JoinToken],
             Event::Expired if self.has_own_ca() => &[Certificate, JoinToken],
             // Members have been removed by then, so the signing key is replaced too.
