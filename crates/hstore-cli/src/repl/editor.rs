@@ -3,7 +3,7 @@
 //! A bracketed paste arrives as one input of several lines. For any other paste, rustyline's
 //! `buffer-redux` feature keeps the bytes that it has read beyond the first line.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use hstore_term::output::{eprint_line, eprint_text};
@@ -36,10 +36,7 @@ pub(super) type Printer = Box<dyn FnMut(String) + Send>;
 
 impl Editor {
     /// Starts the editor thread. History is persisted to `file`, if given.
-    pub(super) fn start(
-        helper: Helper,
-        file: Option<PathBuf>,
-    ) -> Result<(Editor, Printer), Failure> {
+    pub(super) fn start(helper: Helper, file: Option<&Path>) -> Result<(Editor, Printer), Failure> {
         let failure = |error: ReadlineError| Failure::io("terminal", std::io::Error::other(error));
         let config = Config::builder()
             .completion_type(CompletionType::List)
@@ -55,12 +52,12 @@ impl Editor {
             .history_ignore_space(true)
             .auto_add_history(false)
             .build();
-        let saved = file.clone().map(|path| SavedHistory::open(path, &config));
+        let saved = file.map(|path| SavedHistory::open(path.into(), &config));
         let mut readline: Readline<Helper, FileHistory> =
             Readline::with_config(config).map_err(failure)?;
         readline.set_helper(Some(helper));
         readline.set_completion_show_all_if_ambiguous(false);
-        if let Some(file) = &file {
+        if let Some(file) = file {
             // The shell works without its earlier history.
             let _load_failed = readline.load_history(file).is_err();
         }

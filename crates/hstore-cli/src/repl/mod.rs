@@ -110,7 +110,7 @@ async fn interactive(app: &App, client: Client) -> Exit {
         color: app.stderr_color(),
         is_continuation: false,
     };
-    let (mut editor, printer) = match Editor::start(helper, history::file()) {
+    let (mut editor, printer) = match Editor::start(helper, history::file().as_deref()) {
         Ok(editor) => editor,
         Err(failure) => return app.report(&failure),
     };
