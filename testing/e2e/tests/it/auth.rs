@@ -292,14 +292,14 @@ fn join_requires_root_and_new_node_enforces_permissions() {
         let command = as_user(world.command(server_binary(), ""), user);
         world.launch_with(name, command, format!("join {address}"))
     };
-    for (name, user, code) in [
-        ("nobody", "", "user_empty"),
+    for (name, user, refusal) in [
+        ("nobody", "", "no member was added"),
         ("worker", "worker:secret", "permission_denied"),
         ("wrong", "root:wrong", "auth_failed"),
     ] {
         let (exit, output) = join(name, user).wait_exit();
         assert_eq!(exit, 6, "{name}: {output}");
-        assert!(output.contains(code), "{name}: {output}");
+        assert!(output.contains(refusal), "{name}: {output}");
     }
     let second = join("n2", "root:toor").ready();
     let run = |user: &str, args: &str| world.run(&mut as_user(second.cli_command(args), user));
