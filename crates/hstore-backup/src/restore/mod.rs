@@ -9,6 +9,7 @@
 mod chain;
 mod conflict;
 mod plan;
+mod point;
 mod prune;
 mod reader;
 mod rehearsal;

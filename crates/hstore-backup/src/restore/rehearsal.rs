@@ -10,7 +10,7 @@ use hstore_term::{CommandError, IoContext as _, command_error};
 
 use super::Archive;
 use super::chain::Chain;
-use super::replay::load;
+use super::point::load;
 use crate::catalog::Object;
 use crate::format::{Segment, SegmentName, SnapshotName};
 
