@@ -83,7 +83,7 @@ pub(crate) static METHODS: &[Method] = &numbered([
     row(Keys,       Data,       Client, Current, Unary,    Request,  Applied,  Denials, Values,  "/hstore.v1.Functions/Change"),
     row(User,       Admin,      Client, All,     Unary,    Request,  Small,    Denials, Nothing, "/hstore.v1.Functions/ListFunctions"),
     row(Root,       Admin,      Client, All,     Unary,    Request,  Small,    Change,  Nothing, "/hstore.v1.Functions/RemoveFunction"),
-    row(Root,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, Nothing, "/hstore.v1.JoinTokens/ListJoinTokens"),
+    row(Root,       Admin,      Client, All,     Unary,    Request,  Small,    Denials, Nothing, "/hstore.v1.JoinTokens/ListJoinTokens"),
     row(Keys,       Data,       Client, Current, Unary,    Request,  Streamed, Denials, Values,  "/hstore.v1.Kv/History"),
     row(User,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, Nothing, "/hstore.v1.Lineage/ListAncestors"),
     row(Root,       Diagnostic, Client, All,     Unary,    Free,     Small,    Denials, Nothing, "/hstore.v1.Load/GetLoad"),

@@ -162,11 +162,10 @@ implement!(
     impl v1::join_tokens_server::JoinTokens for TrustService {
         async fn list_join_tokens(
             &self,
-            _request: Request<v1::ListJoinTokensRequest>,
+            request: Request<v1::ListJoinTokensRequest>,
         ) -> RpcResult<v1::ListJoinTokensResponse> {
-            let document = self.node.subscribe_trust().borrow().clone();
-            let trust = (document.version > 0).then(|| Trust::decode(&document.bytes));
-            let trust = trust.transpose().map_err(trust_error)?;
+            let call = self.authorize(&request).await?;
+            let trust = read(&self.node, call.deadline).await?.trust;
             let tokens = trust.iter().flat_map(|trust| {
                 let entry = |TokenInfo { id, expires_s }| v1::JoinTokenEntry {
                     created_by: trust.token_creator(&id).to_owned(),

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use hstore_client::AdminClient;
-use hstore_proto::hstore::v1::TokenInfo;
+use hstore_proto::hstore::v1::{JoinTokenEntry, TokenInfo};
 use hstore_term::{CommandError, Exit, Table, output};
 use serde_json::json;
 
@@ -63,24 +61,13 @@ async fn create(
 
 async fn list(selector: &ClusterSelector, output: Output) -> Result<(), CommandError> {
     let view = find_cluster(selector, None).await?;
-    // Each node reports its own state, so prefer the newest.
-    let states = join_all(view.nodes.iter().map(AdminClient::trust)).await;
-    let newest = states
-        .into_iter()
-        .zip(&view.nodes)
-        .max_by_key(|(state, _)| state.as_ref().ok().map(|state| state.version));
-    let (state, node) = newest.expect("a node responded");
-    let tokens = state?.tokens;
-    // Earlier releases do not record the creators.
-    let entries = node.join_tokens().await.unwrap_or_default();
-    let creator = |token: &TokenInfo| {
-        let entry = entries.iter().find(|entry| entry.id == token.id);
-        entry
-            .map(|it| it.created_by.clone())
-            .filter(|it| !it.is_empty())
-    };
+    let tokens = view
+        .on_first_reachable(async |node| node.join_tokens().await)
+        .await?;
+    let creator =
+        |token: &JoinTokenEntry| Some(token.created_by.clone()).filter(|it| !it.is_empty());
     if output.is_json() {
-        let row = |token: &TokenInfo| json!({ "id": token.id, "expires_s": token.expires_s, "created_by": creator(token) });
+        let row = |token: &JoinTokenEntry| json!({ "id": token.id, "expires_s": token.expires_s, "created_by": creator(token) });
         let rows: Vec<_> = tokens.iter().map(row).collect();
         output::print_line(json!({ "tokens": rows }));
     } else if tokens.is_empty() {
