@@ -2,12 +2,13 @@
 //!
 //! Records are ordered newest first. Each consists of 64-bit words:
 //! - `mod_revision` (48 bits), `sub` (13 bits) and flags (3 bits);
-//! - `create_revision` (40 bits) and `version` (24 bits), unless the record creates or deletes the
+//! - `create_revision` (48 bits) and `version` (16 bits), unless the record creates or deletes the
 //!   key;
 //! - `lease`, unless it is 0.
 //!
 //! A tombstone has no lease. Its lease flag selects 35 bits for `mod_revision` and 26 for `sub`, so
-//! that a large delete adds only one word to each key.
+//! that a large delete adds only one word to each key. If the revision needs more, as after a
+//! restore, those 35 bits are 0 and it follows in a word of its own.
 //!
 //! If a field is too large for this layout, the flags are followed by one word for each field.
 //!
@@ -34,7 +35,7 @@ const HAS_LEASE: u64 = 4;
 const SUB_SHIFT: u32 = 3;
 const MOD_REVISION_SHIFT: u32 = 16;
 const BULK_REVISION_SHIFT: u32 = 29;
-const VERSION_BITS: u32 = 24;
+const VERSION_BITS: u32 = 16;
 
 /// Encodes a history, newest record first.
 pub(super) struct Encoder {
@@ -60,14 +61,17 @@ impl Encoder {
         let (revision, created) = (meta.mod_revision.0 as u64, meta.create_revision.0 as u64);
         let (sub, version) = (u64::from(meta.sub) << SUB_SHIFT, meta.version as u64);
         let is_tombstone = (version, created, meta.lease) == (0, 0, 0);
-        if is_tombstone
-            && revision >> (64 - BULK_REVISION_SHIFT) == 0
-            && sub >> BULK_REVISION_SHIFT == 0
-        {
-            self.put(revision << BULK_REVISION_SHIFT | sub | DELETES | HAS_LEASE);
+        let is_wide = revision >> (64 - MOD_REVISION_SHIFT) != 0 || sub >> MOD_REVISION_SHIFT != 0;
+        if is_tombstone && is_wide && sub >> BULK_REVISION_SHIFT == 0 {
+            if (1..1 << (64 - BULK_REVISION_SHIFT)).contains(&revision) {
+                self.put(revision << BULK_REVISION_SHIFT | sub | DELETES | HAS_LEASE);
+            } else {
+                self.put(sub | DELETES | HAS_LEASE);
+                self.put(revision);
+            }
             return self.len <= HISTORY_BYTES_MAX;
         }
-        let kind = if revision >> (64 - MOD_REVISION_SHIFT) != 0 || sub >> MOD_REVISION_SHIFT != 0 {
+        let kind = if is_wide {
             WIDE
         } else if (version, created) == (1, revision) {
             CREATES
@@ -138,8 +142,12 @@ impl Iterator for Decoder<'_> {
         let (sub, revision, created, version) = match first & KIND_MASK {
             CREATES => (low, revision, revision, 1),
             DELETES if first & HAS_LEASE != 0 => {
+                let revision = match first >> BULK_REVISION_SHIFT {
+                    0 => self.take()?,
+                    revision => revision,
+                };
                 return Some(Meta {
-                    mod_revision: Revision((first >> BULK_REVISION_SHIFT) as i64),
+                    mod_revision: Revision(revision as i64),
                     sub: (first % (1 << BULK_REVISION_SHIFT)) as u32 >> SUB_SHIFT,
                     ..Meta::default()
                 });
@@ -160,5 +168,32 @@ impl Iterator for Decoder<'_> {
             version: version as i64,
             lease: if has_lease { self.take()? as i64 } else { 0 },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revisions_of_a_restored_cluster_stay_compact() {
+        let revision = Revision(200_000_000_000_000);
+        let meta = |create_revision, version, sub| Meta {
+            create_revision,
+            mod_revision: revision,
+            sub,
+            version,
+            lease: 0,
+        };
+        for (meta, words) in [
+            (meta(revision, 1, 0), 1),
+            (meta(Revision(revision.0 - 1), 2, 0), 2),
+            (meta(Revision(0), 0, 0), 1),
+            (meta(Revision(0), 0, 1_000_000), 2),
+        ] {
+            let encoder = Encoder::new(&meta);
+            assert_eq!(encoder.bytes().len(), 8 * words, "{meta:?}");
+            assert_eq!(Decoder(encoder.bytes()).collect::<Vec<_>>(), [meta]);
+        }
     }
 }

@@ -191,8 +191,8 @@ proptest! {
 
 #[test]
 fn extreme_metadata_is_stored_without_loss() {
-    let numbers = [0, 13, 24, 40, 63].map(|bits| 1i64 << bits);
-    let numbers = [numbers, numbers.map(|limit| limit.wrapping_sub(1)), [-1; 5]].concat();
+    let numbers = [0, 13, 16, 26, 48, 63].map(|bits| 1i64 << bits);
+    let numbers = [numbers, numbers.map(|limit| limit.wrapping_sub(1)), [-1; 6]].concat();
     for (created, version) in numbers
         .iter()
         .flat_map(|a| numbers.iter().map(|b| (*a, *b)))
