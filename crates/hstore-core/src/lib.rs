@@ -33,6 +33,7 @@ mod range_set;
 pub mod record;
 pub mod renewals;
 pub mod reply;
+pub mod revision_gaps;
 pub mod settings;
 #[doc(hidden)]
 pub mod stamp;

@@ -48,19 +48,23 @@ impl ClusterVersion {
     #[doc(hidden)]
     pub const AUDITED_READS: ClusterVersion = ClusterVersion(6);
 
+    /// Keeps the history from before the revisions that a restore has skipped (ADR 0010).
+    pub const REVISION_GAPS: ClusterVersion = ClusterVersion(7);
+
     /// The highest version that an upgraded cluster reaches without a rollback window (ADR 0039).
     #[doc(hidden)]
-    pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(5);
+    pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(6);
 
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion(6);
+    pub const SUPPORTED: ClusterVersion = ClusterVersion(7);
 
     /// Returns the oldest release that supports this version, unless it is newer than this build.
     #[doc(hidden)]
     pub fn first_release(self) -> Option<&'static str> {
-        const RELEASES: [&str; ClusterVersion::SUPPORTED.0 as usize] =
-            ["0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+        const RELEASES: [&str; ClusterVersion::SUPPORTED.0 as usize] = [
+            "0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0",
+        ];
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()
     }
 }

@@ -121,7 +121,9 @@ impl Export {
     /// Writes all buckets but that of the records, and returns their root pages.
     fn write_state(&self, pages: &mut Pages) -> Vec<(&'static str, u64)> {
         let (machine, accounts) = (&self.machine, &self.accounts);
-        let (revision, sub) = (machine.compacted(), 0);
+        // etcd has no gaps, and refuses a skipped revision only if it is compacted.
+        let revision = machine.revision_gaps().last_end();
+        let (revision, sub) = (revision.unwrap_or(machine.compacted()), 0);
         let compacted = schema::encode_position(Position { revision, sub });
         let meta = schema::COMPACTION_KEYS.map(|key| (key.into(), compacted.clone()));
         let meta = meta.into_iter().filter(|_| revision > Revision(0));

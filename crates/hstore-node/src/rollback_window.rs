@@ -139,12 +139,12 @@ mod tests {
         let default = WindowLength::of(&Options::default());
         let newest = ClusterVersion::SUPPORTED.0;
         for (window, length, is_forming, expected) in [
-            (after(0), default, false, 5),
-            (after(week_ms - 1), default, false, 5),
+            (after(0), default, false, 6),
+            (after(week_ms - 1), default, false, 6),
             (after(week_ms), default, false, newest),
-            (after(u64::MAX), WindowLength::Hold, false, 5),
+            (after(u64::MAX), WindowLength::Hold, false, 6),
             (RollbackWindow::NEW_CLUSTER, default, false, newest),
-            (RollbackWindow::NEW_CLUSTER, default, true, 5),
+            (RollbackWindow::NEW_CLUSTER, default, true, 6),
         ] {
             let version = window.version_max(length, is_forming);
             assert_eq!(version.0, expected, "{window:?}, forming: {is_forming}");

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hstore_client::v1::KeyChange;
-use hstore_client::{Change, Error, ErrorCode, KeyRange, Read, Revision};
+use hstore_client::{Batch, Change, Error, ErrorCode, KeyRange, Read, Revision, Watch};
 use hstore_core::stamp::Stamp;
 
 use super::kv::not_found;
@@ -163,7 +163,7 @@ async fn newest_changes(
     let size = |it: &Change| size_of::<Change>() + it.pair.key.len() + it.pair.value.len();
     let mut watch = context.client.watch(keys.clone()).from(first).begin();
     let (mut changes, mut bytes, mut omitted) = (VecDeque::new(), 0, None);
-    while let Some(batch) = watch.next_through(last).await? {
+    while let Some(batch) = next_across_gaps(context, keys, &mut watch, last).await? {
         for change in batch
             .changes
             .into_iter()
@@ -180,4 +180,25 @@ async fn newest_changes(
         }
     }
     Ok((changes, omitted))
+}
+
+/// Like [`Watch::next_through`], but continues after revisions that a restore has skipped.
+async fn next_across_gaps(
+    context: &Context,
+    keys: &KeyRange,
+    watch: &mut Watch,
+    last: Revision,
+) -> Result<Option<Batch>, Error> {
+    let client = &context.client;
+    loop {
+        let result = watch.next_through(last).await;
+        let Err(Error::Compacted { compacted: end }) = result else {
+            return result;
+        };
+        let bounds = client.history(keys.start().clone(), 1, Revision(0)).await?;
+        if bounds.compacted > watch.next_revision() {
+            return result;
+        }
+        *watch = client.watch(keys.clone()).from(end).begin();
+    }
 }

@@ -275,7 +275,7 @@ impl Machine {
         prepared: PreparedTxn,
     ) -> Result<Result<Reply, Refusal>, V::Fault> {
         self.write(view, |machine, writer| {
-            txn::txn(writer, machine.revision, machine.compacted, prepared)
+            txn::txn(writer, machine.readable(), prepared)
         })
     }
 
@@ -384,9 +384,15 @@ impl Machine {
             let current = self.revision;
             return Err(Refusal::FutureRevision { current });
         }
-        self.compacted = revision;
-        self.timeline.compact(revision);
+        self.discard_history(self.gaps.end_of(revision).unwrap_or(revision));
         Ok(Reply::Compact)
+    }
+
+    /// Makes `revision` the oldest readable one.
+    pub(super) fn discard_history(&mut self, revision: Revision) {
+        self.compacted = revision;
+        self.gaps.compact(revision);
+        self.timeline.compact(revision);
     }
 
     fn set_function(&mut self, set: SetFunction) -> Result<Reply, Refusal> {

@@ -28,6 +28,7 @@ use crate::membership::Membership;
 use crate::options::Options;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
+use crate::revision_gaps::RevisionGaps;
 use crate::settings::Settings;
 use crate::stamp::{StampClock, WallTime};
 use crate::topology::Topology;
@@ -50,7 +51,7 @@ pub use idempotency::CHUNKS_BYTES_MAX;
 pub use lease::{EXPIRED_LEASES_MAX, LEASE_LIMIT_MAX};
 pub use node_ids::Reservation;
 pub use outcome_log::CHUNK_HEADER_BYTES;
-pub use read::read;
+pub use read::{Readable, read};
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
 #[doc(hidden)]
 pub use state::{LEASES_BYTES_MAX, StateCopy};
@@ -93,11 +94,13 @@ mod writer;
 ///
 /// Invariants:
 /// - `0 <= compacted <= revision`.
-/// - `revision` is the highest revision of any record in the store, or 1.
+/// - `revision` is the highest revision of any record in the store, the end of a gap, or 1.
+/// - `compacted` is not a skipped revision.
 #[derive(Clone, Debug)]
 pub struct Machine {
     revision: Revision,
     compacted: Revision,
+    gaps: RevisionGaps,
     timeline: Timeline,
     stamp_clock: Option<StampClock>,
     clock_history: ClockHistory,
@@ -138,6 +141,7 @@ impl Default for Machine {
         Machine {
             revision: Revision::EMPTY,
             compacted: Revision(0),
+            gaps: RevisionGaps::default(),
             timeline: Timeline::default(),
             stamp_clock: None,
             clock_history: ClockHistory::default(),
@@ -169,6 +173,20 @@ impl Machine {
     /// Returns the oldest readable revision, or 0 if the store was never compacted.
     pub fn compacted(&self) -> Revision {
         self.compacted
+    }
+
+    /// Returns the revisions that restores have skipped.
+    pub fn revision_gaps(&self) -> &RevisionGaps {
+        &self.gaps
+    }
+
+    /// Returns the revisions that can be read.
+    pub fn readable(&self) -> Readable<'_> {
+        Readable {
+            compacted: self.compacted,
+            current: self.revision,
+            gaps: &self.gaps,
+        }
     }
 
     /// Returns the running hash of everything applied. Replicas compare it at the same index.

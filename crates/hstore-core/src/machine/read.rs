@@ -21,38 +21,58 @@ use crate::key::KeyRange;
 use crate::outcome::Refusal;
 use crate::range::{Filter, Range, RangeResult, Sort, SortTarget};
 use crate::record::{Meta, Record};
+use crate::revision_gaps::RevisionGaps;
 
 /// Number of candidates beyond twice the limit that may accumulate before pruning.
 const SPARE_CANDIDATES: usize = 1024;
 
-/// Reads a range from a store whose readable revisions are `compacted..=current`.
+/// The revisions that a store can read: `compacted..=current`, without the gaps.
+#[derive(Clone, Copy, Debug)]
+pub struct Readable<'a> {
+    /// The oldest readable revision, or 0.
+    pub compacted: Revision,
+    /// The newest revision.
+    pub current: Revision,
+    /// The revisions that restores have skipped.
+    pub gaps: &'a RevisionGaps,
+}
+
+impl Readable<'_> {
+    /// Returns the revision to read at, which is the current one unless `requested` is positive.
+    pub fn resolve(self, requested: Revision) -> Result<Revision, Refusal> {
+        let Readable {
+            compacted, current, ..
+        } = self;
+        if requested <= Revision(0) {
+            Ok(current)
+        } else if requested > current {
+            Err(Refusal::FutureRevision { current })
+        } else if requested < compacted {
+            Err(Refusal::Compacted { compacted })
+        } else {
+            self.gaps.check(requested).map(|()| requested)
+        }
+    }
+}
+
+/// Reads a range from a store.
 pub fn read<V: View>(
     view: &V,
-    current: Revision,
-    compacted: Revision,
+    readable: Readable<'_>,
     range: &Range,
 ) -> Result<Result<RangeResult, Refusal>, V::Fault> {
-    match resolve_revision(range, current, compacted) {
+    match resolve_revision(range, readable) {
         Ok(at) => read_at(view, at, range).map(Ok),
         Err(refusal) => Ok(Err(refusal)),
     }
 }
 
-/// Returns the revision to read at, or a refusal if it is compacted or in the future.
-pub(super) fn resolve_revision(
-    range: &Range,
-    current: Revision,
-    compacted: Revision,
-) -> Result<Revision, Refusal> {
-    if range.revision <= Revision(0) || injected_bugs::is_enabled(Bug::HistoricalReadShowsNewest) {
-        Ok(current)
-    } else if range.revision > current {
-        Err(Refusal::FutureRevision { current })
-    } else if range.revision < compacted {
-        Err(Refusal::Compacted { compacted })
-    } else {
-        Ok(range.revision)
+/// Returns the revision to read at, or a refusal if it is not readable.
+pub(super) fn resolve_revision(range: &Range, readable: Readable<'_>) -> Result<Revision, Refusal> {
+    if injected_bugs::is_enabled(Bug::HistoricalReadShowsNewest) {
+        return Ok(readable.current);
     }
+    readable.resolve(range.revision)
 }
 
 /// Reads a range as of a revision that is known to be readable.

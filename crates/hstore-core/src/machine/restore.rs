@@ -17,12 +17,13 @@ use super::hash::StateHash;
 use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, MEMORY_BYTES_PER_LEASE};
 use super::lease_table::Lease;
 use super::node_ids::NodeIds;
-use crate::auth::{AuthCommand, AuthRefusal, PasswordHash, TokenKey};
+use crate::auth::{Auth, AuthCommand, AuthRefusal, PasswordHash, TokenKey};
 use crate::clock_history::ClockHistory;
 use crate::id::{AuthRevision, LeaseTime, NodeId, Revision};
 use crate::options::SetOption;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
+use crate::revision_gaps::{GAPS_MAX, Gap, SKIP_TARGET_MAX};
 use crate::stamp::StampClock;
 use crate::trust::TrustDocument;
 use crate::version::ClusterVersion;
@@ -30,16 +31,27 @@ use crate::version::ClusterVersion;
 impl Machine {
     /// Converts a backed-up state into the initial state of a new cluster.
     ///
-    /// Skips `bump` revisions to avoid reusing those that the old cluster issued after the backup.
-    /// If `compacted` is set, marks all earlier history as compacted, so that a watch on a revision
-    /// the new cluster never had fails. Returns `None` if the revision would overflow.
+    /// Raises the revision by `bump`, to avoid reusing those that the old cluster issued after the
+    /// backup. The history stays readable, unless `compacted` is set or the state cannot have
+    /// another gap. Returns `None` if a bump would lead beyond [`SKIP_TARGET_MAX`].
     #[must_use]
-    pub fn into_new_cluster(mut self, bump: u64, compacted: bool) -> Option<Machine> {
-        let bump = i64::try_from(bump).ok()?;
-        self.revision = Revision(self.revision.0.checked_add(bump)?);
+    pub fn into_new_cluster(mut self, bump: u64, mut compacted: bool) -> Option<Machine> {
+        if bump > 0 {
+            let after = self.revision;
+            let end = after.0.checked_add_unsigned(bump).map(Revision);
+            let end = end.filter(|end| *end <= SKIP_TARGET_MAX)?;
+            if !compacted && self.cluster_version < ClusterVersion::IMMEDIATE_MAX {
+                // Such a state founds a cluster without a rollback window.
+                self.raise_cluster_version(ClusterVersion::SUPPORTED);
+            }
+            // The previous release ignores gaps, and would serve the skipped revisions.
+            compacted |= self.cluster_version < ClusterVersion::REVISION_GAPS;
+            compacted |= self.gaps.0.len() == GAPS_MAX;
+            self.gaps.0.push(Gap { after, end });
+            self.revision = end;
+        }
         if compacted {
-            self.compacted = self.revision;
-            self.timeline.compact(self.revision);
+            self.discard_history(self.revision);
             self.stamp_clock = self.stamp_clock.map(|_| StampClock::default());
             self.clock_history = ClockHistory::default();
         }
@@ -95,6 +107,17 @@ impl Machine {
             topology,
             ..machine
         })
+    }
+
+    /// Replaces the users and roles of a restored state with those of a later one.
+    pub fn replace_auth(&mut self, later: Arc<Auth>) {
+        for (name, user) in &self.auth.users {
+            // A name may belong to another person now, who must not get the cached responses.
+            if later.user(name).is_none_or(|it| it.since != user.since) {
+                self.sessions.clear_owner(name);
+            }
+        }
+        self.auth = later;
     }
 
     /// Replaces the signing key of a restored state, which any reader of the backup knows.

@@ -25,6 +25,7 @@ use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
 use crate::injected_bugs::{self, Bug};
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
+use crate::revision_gaps::{Gap, RevisionGaps};
 use crate::topology::Topology;
 use crate::version::ClusterVersion;
 
@@ -105,6 +106,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
         rest: wire::State {
             revision: machine.revision.0,
             compacted: machine.compacted.0,
+            gaps: machine.gaps.0.iter().map(gap_to_wire).collect(),
             hash: machine.hash.value(),
             last_node: machine.nodes.last.0,
             nodes: nodes
@@ -185,6 +187,13 @@ fn chain_write_to_wire(write: ChainWrite) -> wire::ChainWrite {
     }
 }
 
+fn gap_to_wire(gap: &Gap) -> wire::RevisionGap {
+    wire::RevisionGap {
+        after: gap.after.0,
+        end: gap.end.0,
+    }
+}
+
 fn sample_to_wire(sample: &Sample) -> wire::RevisionSample {
     wire::RevisionSample {
         time: sample.time.0,
@@ -247,6 +256,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
     Ok(Machine {
         revision,
         compacted,
+        gaps: gaps_from_wire(&state.gaps, revision)?,
         auth: Arc::new(wire::Auth::try_into_core(state.auth)?),
         hash: StateHash::resume(if injected_bugs::is_enabled(Bug::StateHashLostAtStart) {
             0
@@ -275,6 +285,19 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         cluster_version,
         notices_version: 0,
     })
+}
+
+fn gaps_from_wire(
+    gaps: &[wire::RevisionGap],
+    revision: Revision,
+) -> Result<RevisionGaps, DecodeError> {
+    let gaps = gaps.iter().map(|gap| Gap {
+        after: Revision(gap.after),
+        end: Revision(gap.end),
+    });
+    Some(RevisionGaps(gaps.collect()))
+        .filter(|gaps| gaps.is_valid(revision))
+        .ok_or(DecodeError::Malformed("invalid revision gaps"))
 }
 
 fn timeline_from_wire(samples: Vec<wire::RevisionSample>) -> Result<Timeline, DecodeError> {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::authorize::PermissionChecker;
 use super::lease::Leases;
+use super::read::Readable;
 use super::response_limit::RESPONSE_BYTES_MAX;
 use super::writer::{COPIED_BYTES_MAX, Writer};
 use super::{View, compare, delete, put, read};
@@ -21,11 +22,10 @@ use crate::prepared::PreparedTxn;
 use crate::range::{Filter, Range, Sort};
 use crate::reply::{Refusal, Reply};
 
-/// Runs a transaction on a store at revision `current`.
+/// Runs a transaction on the current revision of a store.
 pub(super) fn txn<V: View>(
     writer: &mut Writer<'_, V>,
-    current: Revision,
-    compacted: Revision,
+    readable: Readable<'_>,
     prepared: PreparedTxn,
 ) -> Result<Result<Reply, Refusal>, V::Fault> {
     let mut txn = prepared.txn;
@@ -43,7 +43,7 @@ pub(super) fn txn<V: View>(
     if writer.is_response_too_large() {
         return Ok(Err(Refusal::TxnComparesTooMuch));
     }
-    if let Err(refusal) = plan.check(writer, current, compacted) {
+    if let Err(refusal) = plan.check(writer, readable) {
         return Ok(Err(refusal));
     }
     if writer.is_bounded && plan.copies_too_much(writer)? {
@@ -51,19 +51,19 @@ pub(super) fn txn<V: View>(
     }
     let mut deferral = Deferral {
         is_enabled: prepared.defers_ranges,
-        previous: current,
+        previous: readable.current,
         writes_left: plan.writes(),
     };
     plan.run(writer, &mut deferral).map(Ok)
 }
 
-/// Runs a [read-only](Txn::is_read_only) transaction at revision `current`, without the log.
+/// Runs a [read-only](Txn::is_read_only) transaction at the current revision, without the log.
 /// It gives up with [`Reply::TooLarge`] once `is_wanted` returns false.
 #[doc(hidden)]
 pub fn read_txn<V: View>(
     view: &mut V,
     (auth, principal): (&Auth, &Principal),
-    (compacted, current): (Revision, Revision),
+    readable: Readable<'_>,
     request: &Txn,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Result<Reply, Refusal>, V::Fault> {
@@ -72,11 +72,11 @@ pub fn read_txn<V: View>(
     }
     let (leases, mut prepared) = (
         Leases::default(),
-        PreparedTxn::new(request.clone(), current),
+        PreparedTxn::new(request.clone(), readable.current),
     );
     prepared.defers_ranges = true;
-    let mut writer = Writer::new(view, &leases, current, true);
-    let mut result = txn(&mut writer, current, compacted, prepared)?;
+    let mut writer = Writer::new(view, &leases, readable.current, true);
+    let mut result = txn(&mut writer, readable, prepared)?;
     for reply in result.iter_mut().flat_map(Reply::deferred_ranges) {
         if !writer.may_scan() || !is_wanted() {
             return Ok(Ok(Reply::TooLarge));
@@ -166,17 +166,16 @@ impl Plan {
     fn check<V: View>(
         &self,
         writer: &Writer<'_, V>,
-        current: Revision,
-        compacted: Revision,
+        readable: Readable<'_>,
     ) -> Result<(), Refusal> {
         self.steps.iter().try_for_each(|step| match step {
             Step::Delete(_) => Ok(()),
             Step::Put(request) => put::check(writer, request),
             Step::Range(range) => {
-                let resolved = read::resolve_revision(range, current, compacted);
+                let resolved = read::resolve_revision(range, readable);
                 resolved.map(drop).map_err(Refusal::from)
             }
-            Step::Txn(plan) => plan.check(writer, current, compacted),
+            Step::Txn(plan) => plan.check(writer, readable),
         })
     }
 

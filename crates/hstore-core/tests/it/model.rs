@@ -386,7 +386,7 @@ proptest! {
             let (revision, compacted) = (store.machine.revision(), store.machine.compacted());
             prop_assert_eq!((revision.0, compacted.0), (model.revision(), model.compacted));
             for range in &ranges {
-                let read = machine::read(&store.view, revision, compacted, range);
+                let read = machine::read(&store.view, store.machine.readable(), range);
                 prop_assert_eq!(read.unwrap(), model.range(range), "{:?}", range);
             }
         }

@@ -25,7 +25,7 @@ fn apply(store: &mut Store, command: Command) -> Outcome {
 }
 
 fn read(store: &Store, range: &Range) -> RangeResult {
-    let Ok(result) = machine::read(&store.view, store.machine.revision(), Revision(0), range);
+    let Ok(result) = machine::read(&store.view, store.machine.readable(), range);
     result.unwrap()
 }
 

@@ -7,11 +7,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
+use hstore_core::machine::Readable;
 use hstore_core::machine::{self, View};
 use hstore_core::outcome::Refusal;
 use hstore_core::range::SortTarget::{self, CreateRevision, Key, ModRevision, Value, Version};
 use hstore_core::range::{Range, RangeResult, Sort};
 use hstore_core::record::Meta;
+use hstore_core::revision_gaps::RevisionGaps;
 use hstore_core::testing::MemoryView;
 
 use crate::common::*;
@@ -87,7 +89,12 @@ fn limited(limit: u64, range: Range) -> Range {
 
 fn read(range: &Range) -> (Result<RangeResult, Refusal>, usize) {
     let (view, current) = store();
-    let Ok(result) = machine::read(&view, current, COMPACTED, range);
+    let readable = Readable {
+        compacted: COMPACTED,
+        current,
+        gaps: &RevisionGaps::default(),
+    };
+    let Ok(result) = machine::read(&view, readable, range);
     (result, view.fetched.get())
 }
 
@@ -197,8 +204,12 @@ fn limited_sorted_read_is_prefix_of_unlimited_read() {
     }
     for target in [Key, Version, ModRevision, Value] {
         for descending in [false, true] {
-            let read =
-                |range| machine::read(&view, Revision(total + 1), Revision(0), &range).unwrap();
+            let readable = Readable {
+                compacted: Revision(0),
+                current: Revision(total + 1),
+                gaps: &RevisionGaps::default(),
+            };
+            let read = |range| machine::read(&view, readable, &range).unwrap();
             let unlimited = read(sorted(target, descending)).unwrap();
             let limited = read(limited(700, sorted(target, descending))).unwrap();
             assert_eq!(unlimited.records.len(), total as usize);

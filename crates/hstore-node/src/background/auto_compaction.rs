@@ -61,9 +61,11 @@ impl AutoCompaction {
             }
             let store = self.consensus.store().clone();
             let (revision, compacted) = (store.revision(), store.compacted());
+            let gaps = store.revision_gaps();
             let mut target = retention
                 .revisions
-                .and_then(|retained| target_by_count(retained, revision, compacted));
+                .and_then(|retained| excess(retained, gaps.count(compacted, revision)))
+                .map(|writes| gaps.advance(compacted, writes));
             if let Some(age) = retention.age
                 && age_checked_at.is_none_or(|at| at.elapsed() >= interval)
             {
@@ -84,13 +86,11 @@ impl AutoCompaction {
     }
 }
 
-/// Returns the compaction target that leaves `retained` revisions, if it is at least one step past
-/// `compacted`.
-fn target_by_count(retained: u64, revision: Revision, compacted: Revision) -> Option<Revision> {
+/// Returns how many of the history's `writes` exceed `retained`, if they are at least one step.
+fn excess(retained: u64, writes: i64) -> Option<i64> {
     let retained = i64::try_from(retained).unwrap_or(i64::MAX);
-    let target = revision.0.checked_sub(retained)?;
     let step = (retained / i64::from(STEPS)).max(1);
-    (target >= compacted.0.saturating_add(step)).then_some(Revision(target))
+    writes.checked_sub(retained).filter(|it| *it >= step)
 }
 
 /// Returns `now - age`, or `None` if the clock has not run for that long.
@@ -118,19 +118,16 @@ mod tests {
     #[test]
     fn compacts_in_steps_and_keeps_retained_revisions() {
         let table = [
-            (100, 50, 0, None),
-            (100, 100, 0, None),
-            (100, 104, 0, None),
-            (100, 105, 0, Some(5)),
-            (100, 109, 5, None),
-            (100, 110, 5, Some(10)),
-            (1, 3, 1, Some(2)),
-            (1, 2, 1, None),
-            (u64::MAX, i64::MAX, 0, None),
+            (100, 50, None),
+            (100, 100, None),
+            (100, 104, None),
+            (100, 105, Some(5)),
+            (1, 2, Some(1)),
+            (1, 1, None),
+            (u64::MAX, i64::MAX, None),
         ];
-        for (retained, revision, compacted, expected) in table {
-            let actual = target_by_count(retained, Revision(revision), Revision(compacted));
-            assert_eq!(actual, expected.map(Revision), "{retained} {revision}");
+        for (retained, writes, expected) in table {
+            assert_eq!(excess(retained, writes), expected, "{retained} {writes}");
         }
     }
 

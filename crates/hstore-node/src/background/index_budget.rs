@@ -182,9 +182,9 @@ impl Policy {
         let is_over = level == Verdict::Raise || self.is_full;
         let is_compacted = compacted == revision || self.rounds == DIVISORS.len();
         if may_compact && usage.has_history && !is_compacted && (is_over || self.rounds > 0) {
-            let step = (revision.0 - compacted.0) / DIVISORS[self.rounds];
+            let step = usage.gaps.count(compacted, revision) / DIVISORS[self.rounds];
             self.rounds += 1;
-            self.target = Revision(compacted.0 + step.max(1));
+            self.target = usage.gaps.advance(compacted, step.max(1)).min(revision);
             return Some(self.target);
         }
         let will_shrink = is_compacted
@@ -217,6 +217,7 @@ mod tests {
                 is_sweeping: false,
                 revision: Revision(revision),
                 compacted: Revision(compacted),
+                ..IndexUsage::default()
             };
             let actual = policy.update(&usage, 100, may_compact).unwrap_or_default();
             assert_eq!((actual.0, policy.is_full), (target, is_full), "{step:?}");

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::id::{ClusterId, NodeId, Revision};
 use hstore_core::machine::Notices;
+use hstore_core::revision_gaps::RevisionGaps;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -116,6 +117,11 @@ impl Node {
     /// Subscribes to changes of role, term, leader and membership.
     pub fn leader_state(&self) -> watch::Receiver<LeaderState> {
         self.shared.local.leader_state.clone()
+    }
+
+    /// Returns the revisions that restores have skipped.
+    pub fn revision_gaps(&self) -> RevisionGaps {
+        self.shared.store().revision_gaps()
     }
 
     /// Resolves once this node has had no leader with a quorum for three consecutive election

@@ -101,7 +101,9 @@ impl Hub {
         self.recheck_permissions(&mut state);
         // Read under the lock, so that no later revision is missed.
         let revision = self.store.revision();
-        let compacted = self.store.compacted();
+        // The client of a skipped revision has followed a history that was lost.
+        let gap_end = self.store.revision_gaps().end_of(request.start);
+        let compacted = gap_end.unwrap_or_else(|| self.store.compacted());
         // The old watches of a client that reconnects must not count against its new ones.
         state.sweep_closed(1);
         let watches = state.watchers.len();

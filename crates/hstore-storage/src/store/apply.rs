@@ -168,7 +168,10 @@ impl Store {
         let mut shared = self.write();
         shared.applied = Some(id);
         shared.revision = machine.revision();
-        shared.compacted = machine.compacted();
+        if shared.compacted != machine.compacted() {
+            shared.compacted = machine.compacted();
+            shared.gaps.clone_from(machine.revision_gaps());
+        }
         shared.state_hash = machine.state_hash();
         shared.recent_hashes.push(id.index, machine.state_hash());
         if !Arc::ptr_eq(&shared.auth, machine.auth()) {

@@ -52,16 +52,9 @@ impl HashWalk {
             let shared = guard.store().read();
             let current = shared.revision;
             let compacted = shared.compacted;
-            if revision > current {
-                return Ok(Err(Refusal::FutureRevision { current }));
-            }
-            if revision > Revision(0) && revision < compacted {
-                return Ok(Err(Refusal::Compacted { compacted }));
-            }
-            let revision = if revision <= Revision(0) {
-                current
-            } else {
-                revision
+            let revision = match shared.bounds().readable(&shared.gaps).resolve(revision) {
+                Ok(revision) => revision,
+                Err(refusal) => return Ok(Err(refusal)),
             };
             let active = shared.engine.as_ref().ok_or(StoreFault::Closed)?;
             let capture = CapturedState {

@@ -3,6 +3,7 @@
 use std::sync::{RwLockReadGuard, RwLockWriteGuard};
 
 use hstore_core::id::Revision;
+use hstore_core::revision_gaps::RevisionGaps;
 
 use super::{NOT_POISONED, Store, StoreFault};
 use crate::blocks::BlockInfo;
@@ -12,7 +13,7 @@ const LEASE_BYTES: usize = 128;
 
 /// The memory that grows with the stored data: that of keys, revisions, blocks and leases.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct IndexUsage {
     pub bytes: usize,
     /// The estimated size without deleted keys and long histories.
@@ -23,6 +24,7 @@ pub struct IndexUsage {
     pub is_sweeping: bool,
     pub revision: Revision,
     pub compacted: Revision,
+    pub gaps: RevisionGaps,
 }
 
 impl Store {
@@ -42,6 +44,7 @@ impl Store {
             is_sweeping: shared.is_sweeping || shared.swept < shared.compacted,
             revision: shared.revision,
             compacted: shared.compacted,
+            gaps: shared.gaps.clone(),
         }
     }
 

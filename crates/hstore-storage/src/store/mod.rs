@@ -86,6 +86,7 @@ use hstore_core::machine::{Machine, Notices};
 use hstore_core::membership::Membership;
 use hstore_core::options::Options;
 use hstore_core::record::Position;
+use hstore_core::revision_gaps::RevisionGaps;
 use hstore_core::settings::Settings;
 use hstore_core::stamp::StampClock;
 use hstore_core::topology::Topology;
@@ -217,6 +218,7 @@ struct Shared {
     revision: Revision,
     /// The oldest readable revision.
     compacted: Revision,
+    gaps: RevisionGaps,
     /// Updated together with `revision`, so a read is authorized against the state it sees.
     auth: Arc<Auth>,
     settings: Arc<Settings>,
@@ -389,6 +391,11 @@ impl Store {
     /// Returns the oldest readable revision, or 0 if the store was never compacted.
     pub fn compacted(&self) -> Revision {
         self.read().compacted
+    }
+
+    /// Returns the revisions that restores have skipped.
+    pub fn revision_gaps(&self) -> RevisionGaps {
+        self.read().gaps.clone()
     }
 
     /// Returns whether the caller must flush before applying more entries.

@@ -201,6 +201,7 @@ impl Shared {
             membership: state.membership,
             revision: state.machine.revision(),
             compacted: state.machine.compacted(),
+            gaps: state.machine.revision_gaps().clone(),
             state_hash: state.machine.state_hash(),
             recent_hashes,
             lease_clock: state.machine.lease_clock(),

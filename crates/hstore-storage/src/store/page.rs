@@ -65,17 +65,12 @@ impl Store {
             if let Err(refusal) = auth.check_read(&request.author, &request.keys) {
                 return Ok((current, Err(refusal.into())));
             }
-            let at = match request.revision {
-                newest if newest <= Revision(0) => current,
-                at if at > current => {
-                    return Ok((current, Err(Refusal::FutureRevision { current })));
-                }
-                at => at,
+            let gaps = self.revision_gaps();
+            let at = match before.readable(&gaps).resolve(request.revision) {
+                Ok(at) => at,
+                Err(refusal) => return Ok((current, Err(refusal))),
             };
-            let result = (at >= before.compacted)
-                .then(|| self.page_at(request, at))
-                .transpose()?
-                .flatten();
+            let result = self.page_at(request, at)?;
             let after = self.bounds();
             let compacted = after.compacted.max(before.compacted);
             match result {

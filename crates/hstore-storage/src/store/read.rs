@@ -14,11 +14,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hstore_core::command::Txn;
 use hstore_core::reply::Outcome;
+use hstore_core::revision_gaps::RevisionGaps;
 
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::machine::{self, RECORD_BYTES, View as _};
+use hstore_core::machine::{self, RECORD_BYTES, Readable, View as _};
 use hstore_core::outcome::Refusal;
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
@@ -170,11 +171,14 @@ impl Store {
             let guard = (restarts == RESTARTS_MAX).then(|| CompactionGuard::new(self));
             let (initial, auth) = self.bounds_and_auth();
             let revision = initial.revision;
+            // Most reads are of the current revision, and need no copy of the gaps.
+            let gaps = (range.revision > Revision(0)).then(|| self.revision_gaps());
+            let gaps = gaps.unwrap_or_default();
             if let Err(refusal) = auth.check_read(principal, &range.keys) {
                 let result = Err(refusal.into());
                 return Ok(ReadOutcome { revision, result });
             }
-            let read = machine::read(&view, revision, initial.compacted, range);
+            let read = machine::read(&view, initial.readable(&gaps), range);
             view.check_complete()?;
             if let Ok(Err(refusal)) = read {
                 let result = Err(refusal);
@@ -216,9 +220,9 @@ impl Store {
             budget.clear();
             let guard = (restarts >= RESTARTS_MAX).then(|| CompactionGuard::new(self));
             let (initial, auth) = self.bounds_and_auth();
-            let revisions = (initial.compacted, initial.revision);
-            let result =
-                machine::read_txn(&mut view, (&auth, principal), revisions, txn, is_wanted);
+            let gaps = self.revision_gaps();
+            let readable = initial.readable(&gaps);
+            let result = machine::read_txn(&mut view, (&auth, principal), readable, txn, is_wanted);
             let latest = self.bounds();
             if latest.engine == initial.engine
                 && (guard.is_some() || latest.compacted == initial.compacted)
@@ -332,6 +336,18 @@ pub(super) struct ReadBounds {
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) engine: Option<EngineNumber>,
+}
+
+impl ReadBounds {
+    /// `gaps` must be read after the bounds. A gap that is missing then has been compacted, which
+    /// the caller finds when it compares the bounds after its read.
+    pub(super) fn readable<'a>(&self, gaps: &'a RevisionGaps) -> Readable<'a> {
+        Readable {
+            compacted: self.compacted,
+            current: self.revision,
+            gaps,
+        }
+    }
 }
 
 impl Shared {

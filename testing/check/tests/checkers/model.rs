@@ -27,8 +27,7 @@ impl MachineHarness {
             Call::Put(put) => Command::Put(put.clone()),
             Call::Txn(txn) => Command::Txn(txn.clone()),
             Call::Range { range, .. } => {
-                let (current, compacted) = (self.machine.revision(), self.machine.compacted());
-                let read = machine::read(&self.view, current, compacted, range).unwrap();
+                let read = machine::read(&self.view, self.machine.readable(), range).unwrap();
                 return read.map(Reply::Range).map_err(|refusal| refusal.code());
             }
         };

@@ -39,7 +39,7 @@ fn await_finding(node: &Node, text: &str) {
 fn await_cluster_time(world: &World, node: &Node) {
     wait_for("the newest cluster version", || {
         let status = world.server(format!("-h {} upgrade status --json", node.address()));
-        status.code == 0 && status.json()["cluster_version"] == 6
+        status.code == 0 && status.json()["cluster_version"] == 7
     });
 }
 

@@ -107,7 +107,7 @@ impl Meter {
     }
 
     pub(crate) fn add_keys(&mut self, keys: u64) {
-        // A restore can skip any number of revisions, which must not overflow the cost.
+        // An imported history can skip any number of revisions, which must not overflow the cost.
         self.work.keys += keys.min(u32::MAX.into());
     }
 

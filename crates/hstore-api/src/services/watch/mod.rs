@@ -274,7 +274,8 @@ impl WatchSession {
                         && (1..revision.0).contains(&start.0)
                         && start >= self.node.status().store.compacted
                     {
-                        watch.meter.add_keys(revision.0.abs_diff(start.0));
+                        let writes = self.node.revision_gaps().count(start, *revision);
+                        watch.meter.add_keys(writes.unsigned_abs());
                     }
                     self.created.insert(*id, watch);
                 }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use hstore_core::error::ErrorCode;
-use hstore_core::id::ClusterId;
+use hstore_core::id::{ClusterId, Revision};
 use hstore_core::key::KeyRange;
 use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use hstore_proto::mvccpb::event::EventType;
@@ -62,7 +62,8 @@ pub(super) async fn watch(ctx: RequestContext) -> HttpResult {
         return Err(cancel_error(&created));
     }
     // Report compaction as an HTTP error. After an error event, a browser would reconnect forever.
-    let compacted = ctx.node().status().store.compacted.0;
+    let gap_end = ctx.node().revision_gaps().end_of(Revision(start));
+    let compacted = gap_end.unwrap_or(ctx.node().status().store.compacted).0;
     if start > 0 && start < compacted {
         let message = format!("the watched history has been compacted up to revision {compacted}");
         return Err(Problem::new(ErrorCode::Compacted, message));

@@ -70,6 +70,16 @@ pub(crate) struct State {
     /// Absent if it is empty.
     #[prost(message, optional, tag = "50")]
     pub(crate) clock_history: Option<ClockHistory>,
+    #[prost(message, repeated, tag = "51")]
+    pub(crate) gaps: Vec<RevisionGap>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct RevisionGap {
+    #[prost(int64, tag = "1")]
+    pub(crate) after: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) end: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -62,7 +62,7 @@ impl Model {
 
     pub(super) fn range(&self, range: &Range) -> Result<RangeResult, Refusal> {
         let machine = &self.machine;
-        let Ok(result) = machine::read(&self.view, machine.revision(), machine.compacted(), range);
+        let Ok(result) = machine::read(&self.view, machine.readable(), range);
         result
     }
 
