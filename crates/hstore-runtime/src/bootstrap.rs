@@ -183,8 +183,8 @@ impl DataDirBuilder {
         result.io_context(path.display())
     }
 
-    /// Removes the files of a previous attempt.
-    fn clear(&self) -> std::io::Result<()> {
+    /// Removes the files that were written so far, or by a previous attempt.
+    pub fn clear(&self) -> std::io::Result<()> {
         for dir in SUBDIRS.map(|name| self.data.join(name)) {
             if self.disk.exists(&dir)? {
                 self.disk.remove_dir_all(&dir)?;

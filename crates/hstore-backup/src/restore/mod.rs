@@ -6,6 +6,7 @@
 //! - Only `prune` modifies the source.
 //! - An error names the file or object that caused it.
 
+mod bump;
 mod chain;
 mod conflict;
 mod plan;
@@ -18,9 +19,12 @@ mod replay;
 pub(crate) mod tests;
 mod time;
 pub mod timestamp;
+mod users;
 mod verify;
 
+pub use self::bump::{Newest, bump_error};
 pub use self::plan::{Plan, RestorePoint};
 pub use self::reader::{Archive, SnapshotFile};
 pub use self::replay::{Restored, Restorer};
+pub use self::users::UserChoice;
 pub use self::verify::verify;

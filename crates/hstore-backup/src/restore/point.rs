@@ -62,7 +62,7 @@ pub(super) fn write_error(data: &Path, error: &ReplayError) -> CommandError {
 
 /// Moves `plan` to the newest snapshot before a time. Returns the first and the last entry that may
 /// have been the newest then.
-async fn start_before(
+pub(super) async fn start_before(
     archive: &Archive,
     plan: &mut Plan<'_>,
     time_us: u64,
@@ -159,8 +159,8 @@ fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CommandErr
          times are not known; the candidates are revisions {first} to {last}"
     )
     .hint(format!(
-        "use --to-revision {first} for the earliest one; to choose another, restore with \
-         --to-revision {last} into a scratch directory, and inspect it with hstore-cli history"
+        "use --to-revision {first} for the earliest one; to choose another, compare the \
+         candidates with hstore-server backup export"
     ))
 }
 

@@ -2,29 +2,46 @@
 //!
 //! Invariants:
 //! - The result is exactly the requested point of one history, or an error.
+//! - By default, the new cluster issues no revision that a client may have seen.
 //! - The new cluster has no backup target, so it never writes to the archive it came from.
 //! - The new cluster has its own signing key, so the backup grants no access to it.
 
 use hstore_core::auth::{Auth, PasswordHash, ROOT_ROLE, TokenKey};
 use hstore_core::id::{ClusterId, LogIndex, Revision};
+use hstore_core::machine::Machine;
 use hstore_core::options::RESTORED_FROM;
 use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
+use hstore_term::CommandError;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, command_error};
 
 use super::point::{load, replay_to_point, write_error};
-use super::{Archive, Plan, SnapshotFile};
+use super::{Archive, Newest, Plan, SnapshotFile, UserChoice, bump_error, users};
 use crate::lineage::{self, Ancestor};
 
 /// Restores a state into an unfinished data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Restorer<'a> {
-    builder: &'a DataDirBuilder,
-    bump_revision: u64,
-    mark_compacted: bool,
-    root_password: Option<&'a PasswordHash>,
+    /// The directory.
+    pub builder: &'a DataDirBuilder,
+    /// The increase of the revision. By default, it exceeds all that clients may have seen.
+    pub bump_revision: Option<u64>,
+    /// Whether to discard the history.
+    pub mark_compacted: bool,
+    /// Without a choice, a restore from an archive fails if users or roles changed later.
+    pub users: Option<UserChoice>,
+    /// The password of root in the new cluster.
+    pub root_password: Option<&'a PasswordHash>,
+}
+
+/// The origin of a replayed state.
+struct Source<'a> {
+    cluster: Ancestor,
+    ancestors: &'a [Ancestor],
+    newest: Newest,
+    /// The time of the last write that was replayed.
+    written_us: Option<u64>,
 }
 
 /// A summary of a restored state.
@@ -33,6 +50,10 @@ pub struct Restorer<'a> {
 pub struct Restored {
     /// The cluster that the state came from.
     pub former_cluster: ClusterId,
+    /// The revision of the state in that cluster.
+    pub source_revision: Revision,
+    /// Whether the history up to that revision is still readable.
+    pub has_history: bool,
     /// The revision of the new cluster.
     pub revision: Revision,
     /// The number of keys.
@@ -52,33 +73,18 @@ pub struct Restored {
     pub is_auth_enabled: bool,
 }
 
-impl<'a> Restorer<'a> {
-    /// Creates a restorer. See `Machine::into_new_cluster` for the last two arguments.
-    pub fn new(builder: &'a DataDirBuilder, bump_revision: u64, mark_compacted: bool) -> Self {
-        Restorer {
-            builder,
-            bump_revision,
-            mark_compacted,
-            root_password: None,
-        }
-    }
-
-    /// Gives root this password in the new cluster.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_root_password(mut self, password: Option<&'a PasswordHash>) -> Self {
-        self.root_password = password;
-        self
-    }
-
+impl Restorer<'_> {
     /// Restores the state in a snapshot.
     pub fn restore_file(self, file: &SnapshotFile) -> Result<Restored, CommandError> {
-        self.finish(
-            load(file, &self.builder.data, self.cluster())?,
-            Ancestor::new(file.read()?.header().cluster_id, None),
-            &[],
-            None,
-        )
+        let replay = load(file, &self.builder.data, self.cluster())?;
+        let machine = replay.store().machine();
+        let source = Source {
+            cluster: Ancestor::new(file.read()?.header().cluster_id, None),
+            ancestors: &[],
+            newest: Newest::of(&machine),
+            written_us: None,
+        };
+        self.finish(replay, machine, &source)
     }
 
     /// Restores a point in an archive.
@@ -87,10 +93,27 @@ impl<'a> Restorer<'a> {
         archive: &Archive,
         plan: Plan<'_>,
     ) -> Result<Restored, CommandError> {
+        // This comes first, so that two stores never need memory at once. Its error waits, because
+        // one that concerns the point itself matters more.
+        let latest = match self.users {
+            Some(UserChoice::Then) => Ok(None),
+            _ => users::read_latest(archive, plan, self.builder, self.cluster()).await,
+        };
         let data = &self.builder.data;
         let (chain, written_us) = replay_to_point(archive, plan, data, self.cluster()).await?;
-        let former = Ancestor::new(plan.catalog.cluster(), plan.catalog.head());
-        self.finish(chain.replay, former, &plan.catalog.ancestors, written_us)
+        let mut machine = chain.replay.store().machine();
+        if let Some(auth) = users::choose(self.users, plan.point, machine.auth(), latest)? {
+            machine.replace_auth(auth);
+        }
+        let later = [plan.catalog, users::last_successor(archive, plan.catalog)];
+        let ends = later.into_iter().filter_map(|it| it.ranges().pop());
+        let source = Source {
+            cluster: Ancestor::new(plan.catalog.cluster(), plan.catalog.head()),
+            ancestors: &plan.catalog.ancestors,
+            newest: ends.fold(Newest::of(&machine), |it, range| it.advance(range.last)),
+            written_us,
+        };
+        self.finish(chain.replay, machine, &source)
     }
 
     fn cluster(self) -> ClusterId {
@@ -100,35 +123,36 @@ impl<'a> Restorer<'a> {
     fn finish(
         self,
         replay: Replay,
-        former: Ancestor,
-        earlier: &[Ancestor],
-        written_us: Option<u64>,
+        machine: Machine,
+        source: &Source<'_>,
     ) -> Result<Restored, CommandError> {
-        let (machine, stats) = (replay.store().machine(), replay.store().stats());
-        let (from, bump) = (machine.revision(), self.bump_revision);
+        let (from, stats) = (machine.revision(), replay.store().stats());
+        let bump = self
+            .bump_revision
+            .map_or_else(|| source.newest.bump(from), Ok)?;
         let stamp_ms = replay.store().time_of(from).ok().filter(|ms| *ms > 0);
         let mut ancestors = lineage::ancestors(machine.options(), machine.topology());
-        lineage::add_heads(&mut ancestors, earlier);
-        ancestors.push(former);
-        let Some(mut machine) = machine.into_new_cluster(bump, self.mark_compacted) else {
-            return Err(command_error!(
-                InvalidArgument,
-                "revision {from} cannot be raised by {bump}"
-            ));
-        };
+        lineage::add_heads(&mut ancestors, source.ancestors);
+        ancestors.push(source.cluster);
+        let machine = machine.into_new_cluster(bump, self.mark_compacted);
+        let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
         if let Some(password) = self.root_password {
             let set = machine.set_root_password(password.clone());
             set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
         }
         let former_backup = machine.options().get(BACKUP.name).filter(|it| *it != OFF);
         let restored = Restored {
-            former_cluster: former.cluster,
+            former_cluster: source.cluster.cluster,
+            source_revision: from,
+            has_history: machine.compacted() <= from,
             revision: machine.revision(),
             keys: stats.keys,
             leases: machine.lease_count(),
             former_backup: former_backup.map(str::to_owned),
             needs_tls: needs_tls(machine.auth()),
-            written_us: written_us.or(stamp_ms.map(|ms| ms.saturating_mul(1000))),
+            written_us: source
+                .written_us
+                .or(stamp_ms.map(|ms| ms.saturating_mul(1000))),
             users: machine.auth().users().count() as u64,
             is_auth_enabled: machine.auth().is_enabled(),
         };

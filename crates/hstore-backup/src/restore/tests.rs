@@ -127,7 +127,13 @@ pub(crate) async fn restore_to(
     };
     let builder = DataDirBuilder::create(&options, "restore", "")?;
     let plan = Plan::new(archive, archive.catalogs(), None, point)?;
-    let restorer = Restorer::new(&builder, 0, false);
+    let restorer = Restorer {
+        builder: &builder,
+        bump_revision: Some(0),
+        mark_compacted: false,
+        users: Some(super::UserChoice::Then),
+        root_password: None,
+    };
     restorer.restore_archive(archive, plan).await
 }
 

@@ -309,7 +309,7 @@ mod tests {
             "hstore-server recover --data d --bump-revision 0",
             "hstore-server restore",
             "hstore-server restore f g",
-            "hstore-server restore f --bump-revision 1000",
+            "hstore-server restore f --users all",
             "hstore-server restore f --bump-revision -1 --mark-compacted",
             "hstore-server import-etcd",
             "hstore-server import-etcd a --once --until-idle",

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use hstore_backup::restore::{RestorePoint, timestamp};
+use clap::{Args, Subcommand, ValueEnum};
+use hstore_backup::restore::{RestorePoint, UserChoice, timestamp};
 use hstore_core::id::{ClusterId, Revision};
 
 use super::NewDataDir;
@@ -16,8 +16,7 @@ directory or S3 URL of a continuous backup, from which any point can be restored
   hstore-server restore s3://bucket/prefix --to-time '10m ago'
 
 The result is a new cluster that the old nodes cannot join, with continuous backup off.
-etcd clients that watch from a revision newer than the restored one silently miss events
-unless you pass --bump-revision and --mark-compacted.";
+Its revisions continue above all that clients may have seen.";
 
 /// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
@@ -45,15 +44,12 @@ pub(crate) struct Restore {
     /// ID of the cluster to restore, if the backup holds several.
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub(crate) source_cluster: Option<ClusterId>,
-    /// Increase the restored revision by COUNT.
-    #[arg(
-        long,
-        value_name = "COUNT",
-        default_value_t = 0,
-        requires = "mark_compacted",
-        value_parser = clap::value_parser!(u64).range(0..=i64::MAX as u64)
-    )]
-    pub(crate) bump_revision: u64,
+    /// Which users and roles to restore, if they changed after the chosen point.
+    #[arg(long, value_name = "WHICH")]
+    users: Option<Users>,
+    /// Increase the revision by exactly COUNT; 0 keeps it [default: beyond all used revisions].
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) bump_revision: Option<u64>,
     /// Mark all history before the new revision as compacted.
     #[arg(long)]
     pub(crate) mark_compacted: bool,
@@ -67,6 +63,15 @@ pub(crate) struct Restore {
     pub(crate) initial_cluster: Vec<String>,
 }
 
+/// The values of `--users`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Users {
+    /// Those at the chosen point
+    Then,
+    /// The latest ones in the backup
+    Latest,
+}
+
 /// The keys of an encrypted backup.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Keys {
@@ -76,6 +81,14 @@ pub(crate) struct Keys {
 }
 
 impl Restore {
+    /// Returns the requested users and roles.
+    pub(crate) fn users(&self) -> Option<UserChoice> {
+        self.users.map(|users| match users {
+            Users::Then => UserChoice::Then,
+            Users::Latest => UserChoice::Latest,
+        })
+    }
+
     /// Returns the requested state.
     pub(crate) fn point(&self) -> RestorePoint {
         match (self.to_revision, self.to_time) {

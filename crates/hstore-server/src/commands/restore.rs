@@ -6,8 +6,11 @@
 use std::path::Path;
 
 use hstore_backup::catalog::Catalog;
-use hstore_backup::restore::{Plan, RestorePoint, Restored, Restorer, SnapshotFile, timestamp};
+use hstore_backup::restore::{
+    Plan, RestorePoint, Restored, Restorer, SnapshotFile, UserChoice, timestamp,
+};
 use hstore_core::auth::PasswordHash;
+use hstore_core::id::Revision;
 use hstore_encryption::Identities;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
@@ -64,8 +67,9 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
         let fill = async |restorer: Restorer<'_>| restorer.restore_archive(&archive, plan).await;
         return build(restore, password.as_ref(), output, fill).await;
     }
+    let needs_log = restore.users() == Some(UserChoice::Latest);
     if is_etcd {
-        if point != RestorePoint::Latest || restore.source_cluster.is_some() {
+        if point != RestorePoint::Latest || restore.source_cluster.is_some() || needs_log {
             return Err(single_state_error(source, "an etcd snapshot"));
         }
         return restore_etcd::run(source, restore, password, output);
@@ -74,18 +78,27 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     let header = file.read()?.header().clone();
     let (revision, cluster) = (header.revision, header.cluster_id);
     let has_point = [RestorePoint::Latest, RestorePoint::Revision(revision)].contains(&point);
-    if !has_point || restore.source_cluster.is_some_and(|id| id != cluster) {
+    if !has_point || restore.source_cluster.is_some_and(|id| id != cluster) || needs_log {
         let content = format!("revision {revision} of cluster {cluster}");
         return Err(single_state_error(source, &content));
     }
-    let fill = async |restorer: Restorer<'_>| restorer.restore_file(&file);
+    let fill = async |restorer: Restorer<'_>| {
+        let restored = restorer.restore_file(&file)?;
+        if restored.users > 0 && !output.is_json() {
+            output::eprint_line(
+                "note: users are as in the file; repeat any later removal or change of a password",
+            );
+        }
+        Ok(restored)
+    };
     build(restore, password.as_ref(), output, fill).await
 }
 
 fn single_state_error(file: &Path, content: &str) -> CommandError {
     let file = file.display();
     command_error!(InvalidArgument, "{file} holds a single state: {content}").hint(
-        "omit --to-revision, --to-time and --source-cluster, or restore from a continuous backup",
+        "omit --to-revision, --to-time, --source-cluster and --users, or restore from a continuous \
+         backup",
     )
 }
 
@@ -100,10 +113,21 @@ async fn build(
         "hstore-server restore",
         &restore.source.display().to_string(),
     )?;
-    let restorer = Restorer::new(&builder, restore.bump_revision, restore.mark_compacted);
-    match fill(restorer.with_root_password(root_password)).await {
+    let restorer = Restorer {
+        builder: &builder,
+        bump_revision: restore.bump_revision,
+        mark_compacted: restore.mark_compacted,
+        users: restore.users(),
+        root_password,
+    };
+    match fill(restorer).await {
         Ok(restored) => {
             print_result(output, &builder, &restored);
+            if !restored.has_history && !restore.mark_compacted && !output.is_json() {
+                output::eprint_line(
+                    "  history is compacted, because the data's rollback window is still open",
+                );
+            }
             if root_password.is_some() {
                 print_root_note(output, restored.is_auth_enabled);
             }
@@ -113,6 +137,13 @@ async fn build(
             builder.abandon();
             Err(error)
         }
+    }
+}
+
+/// Says where the new cluster's revisions continue, unless that is the restored revision.
+pub(super) fn print_revision(source: Revision, first: Revision) {
+    if first != source {
+        output::eprint_line(format_args!("  resumes at revision {first}"));
     }
 }
 
@@ -135,6 +166,7 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
             "node": builder.name,
             "data": builder.data.display().to_string(),
             "revision": restored.revision.0,
+            "source_revision": restored.source_revision.0,
             "time": restored.written_us.map(timestamp::format),
             "users": restored.users,
             "keys": restored.keys,
@@ -149,7 +181,7 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
     output::print_line(format_args!(
         "restored {} at revision {} as node {} of the new cluster {}",
         count(restored.keys, "key"),
-        restored.revision,
+        restored.source_revision,
         builder.name,
         builder.cluster_name
     ));
@@ -159,17 +191,13 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
         "  source  cluster {}{written}",
         restored.former_cluster
     ));
+    print_revision(restored.source_revision, restored.revision);
     output::eprint_line(format_args!("  data    {data}"));
     let tls = if restored.needs_tls { " --tls" } else { "" };
     output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, tls)));
     if restored.needs_tls {
         output::eprint_line(
             "  note    root has no password, so start with TLS or --root-password-file; clients need new certificates",
-        );
-    }
-    if restored.users > 0 {
-        output::eprint_line(
-            "  users   are as they were then; repeat any later removal or change of a password",
         );
     }
     if let Some(target) = &restored.former_backup {

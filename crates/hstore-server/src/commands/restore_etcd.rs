@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use hstore_backup::restore::{Newest, bump_error};
 use hstore_core::auth::{PasswordHash, TokenKey};
 use hstore_core::id::{LogIndex, Revision};
 use hstore_etcd_snapshot::{Contents, Error, EtcdDirectory, EtcdSnapshot};
@@ -14,7 +15,7 @@ use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store::{self, StoreError};
 use hstore_term::phrase::count;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, Exit, command_error, output};
+use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 
 use crate::args::{Output, Restore};
@@ -41,15 +42,12 @@ pub(super) fn run(
     let contents = snapshot.contents();
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
-    let (from, bump) = (contents.revision, restore.bump_revision);
-    let mut machine = machine
-        .into_new_cluster(bump, restore.mark_compacted)
-        .ok_or_else(|| {
-            command_error!(
-                InvalidArgument,
-                "revision {from} cannot be raised by {bump}"
-            )
-        })?;
+    let (from, newest) = (contents.revision, Newest::of(&machine));
+    let bump = restore
+        .bump_revision
+        .map_or_else(|| newest.bump(from), Ok)?;
+    let machine = machine.into_new_cluster(bump, restore.mark_compacted);
+    let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
     if let Some(password) = root_password {
         let set = machine.set_root_password(password);
         set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
@@ -128,6 +126,7 @@ impl Restored<'_> {
                 "node": builder.name,
                 "data": builder.data.display().to_string(),
                 "revision": self.revision.0,
+                "source_revision": self.contents.revision.0,
                 "keys": self.keys,
                 "leases": leases,
                 "users": users,
@@ -143,7 +142,7 @@ impl Restored<'_> {
         output::print_line(format_args!(
             "restored {} at revision {} as node {} of the new cluster {}",
             count(self.keys, "key"),
-            self.revision,
+            self.contents.revision,
             builder.name,
             builder.cluster_name
         ));
@@ -155,6 +154,7 @@ impl Restored<'_> {
         output::eprint_line(format_args!(
             "  etcd    {leases} leases, {users} users, {roles} roles; authentication is {auth}"
         ));
+        super::restore::print_revision(self.contents.revision, self.revision);
         let data = output::path(&builder.data);
         output::eprint_line(format_args!("  data    {data}"));
         output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, "")));

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::harness::*;
 use crate::volumes::snapshot_file;
 
-const BUMP: i64 = 1_000_000_000;
+const BUMP_MIN: i64 = 1_000_000_000;
 
 fn dry_run(world: &World, name: &str) -> Value {
     let command = format!("recover --data data-{name} --dry-run --json");
@@ -96,20 +96,21 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
     unconfirmed.failed(2, "--yes");
 
     let result = recover(&world, "n3").json();
-    assert_eq!(result["revision"], revision + BUMP);
+    let raised = result["revision"].as_i64().unwrap();
+    assert!(raised > revision + BUMP_MIN);
     assert_ne!(result["cluster_id"], result["former_cluster_id"]);
     let kept = Path::new(result["old_files"].as_str().unwrap());
     for dir in ["wal", "snapshots"] {
         let old = before.iter().filter(|(path, _)| path.starts_with(dir));
         assert!(old.eq(files(kept).iter().filter(|(path, _)| path.starts_with(dir))));
     }
-    assert_eq!(recover(&world, "n3").json()["revision"], revision + BUMP);
+    assert_eq!(recover(&world, "n3").json()["revision"], raised);
 
     // The survivor's original command line names a host that is gone.
     let survivor = world.join("n3", &nodes[0], flags);
     survivor.await_voters(1);
     assert_eq!(survivor.scan(b""), expected);
-    assert_eq!(survivor.put("after", "1"), revision + BUMP + 1);
+    assert_eq!(survivor.put("after", "1"), raised + 1);
     let lease = leased["lease"].as_str().unwrap();
     assert_contains(&survivor.cli(format!("lease show {lease}")).ok(), "leased");
     let stale = survivor.cli(format!("watch k0 --rev {}", revision + 1));
@@ -255,7 +256,7 @@ fn recovery_that_is_killed_at_any_rename_can_be_rerun() {
     }
     node.restart();
     assert_eq!(node.get("a"), "1");
-    assert_eq!(node.put("b", "2"), revision + BUMP + 1);
+    assert!(node.put("b", "2") > revision + BUMP_MIN);
 }
 
 #[test]

@@ -131,7 +131,8 @@ fn force_new_cluster_recovers_once_even_if_the_flag_stays() {
     fs::remove_dir_all(world.data("b")).unwrap();
     let joined = launch_member(&world, "b");
     await_voters(2);
-    assert_eq!(put("new") / 1_000_000_000, 1);
+    let recovered = put("new");
+    assert!(recovered > 1_000_000_000);
     drop((survivor, joined));
 
     // As after a power failure, the cluster has no quorum when the node starts.
@@ -139,7 +140,7 @@ fn force_new_cluster_recovers_once_even_if_the_flag_stays() {
     survivor.await_output("--force-new-cluster is ignored");
     let _joined = launch_member(&world, "b");
     await_voters(2);
-    assert_eq!(put("newer") / 1_000_000_000, 1);
+    assert!(put("newer") - recovered < 100);
 }
 
 #[test]

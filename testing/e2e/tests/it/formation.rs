@@ -220,6 +220,22 @@ fn empty_cluster_makes_way_for_a_restored_member() {
 }
 
 #[test]
+fn restored_members_compare_the_revisions_of_their_snapshots() {
+    let world = World::new();
+    let source = world.start("source", "");
+    source.cli("snapshot save older.db").ok();
+    source.put("saved", "v");
+    source.cli("snapshot save saved.db").ok();
+    let cluster = Members::new(&world);
+    cluster.restore("a");
+    fs::rename(world.path("older.db"), world.path("saved.db")).unwrap();
+    cluster.restore("b");
+    let _a = cluster.start("a");
+    let mut b = cluster.start("b");
+    b.await_output("a has a snapshot of revision 2, but b has a snapshot of revision 1;");
+}
+
+#[test]
 fn restored_member_does_not_serve_beside_a_used_cluster() {
     let world = World::new();
     save_snapshot(&world);

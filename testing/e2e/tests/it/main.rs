@@ -89,6 +89,8 @@ mod reference;
 mod released;
 mod replicas;
 mod required_auth;
+mod restore;
+mod restored_clients;
 mod scripted_start;
 mod self_repair;
 mod settings;

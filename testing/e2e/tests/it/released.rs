@@ -160,7 +160,7 @@ fn a_data_directory_opens_after_kills_during_its_first_start() {
 fn a_backup_restores() {
     for contents in &SAMPLES {
         let sample = require!(Sample::unpack(contents, "backup.snap"));
-        sample.server("restore backup.snap --data restored --name n0");
+        sample.server("restore backup.snap --data restored --name n0 --bump-revision 0");
         sample.assert_complete("restored");
     }
 }
@@ -170,10 +170,10 @@ fn a_continuous_backup_restores_its_latest_and_an_earlier_state() {
     for contents in SAMPLES.iter().filter(|contents| contents.is_extended) {
         let sample = require!(Sample::unpack(contents, "archive"));
         sample.server("backup verify archive");
-        sample.server("restore archive --data latest --name n0");
+        sample.server("restore archive --data latest --name n0 --bump-revision 0");
         sample.assert_complete("latest");
 
-        let point = format!("--to-revision {}", contents.versioned_at);
+        let point = format!("--to-revision {} --users then", contents.versioned_at);
         sample.server(&format!("restore archive --data earlier --name n0 {point}"));
         let node = sample.start("earlier");
         // The sample's user did not exist yet, so this uses the local administrator's certificate.
@@ -214,7 +214,7 @@ fn the_data_directory_of_a_killed_node_is_recovered() {
         let node = sample.start("killed");
         sample.assert_export(&node);
         let written = sample.query(&node, "set after recovery");
-        assert_eq!(written["revision"], 1_000_000_001 + contents.revision);
+        assert!(written["revision"].as_i64() > Some(1_000_000_000));
         sample.assert_version(true);
     }
 }
@@ -358,10 +358,10 @@ impl Sample {
     fn assert_version(&self, is_new_cluster: bool) {
         let Contents { release, user, .. } = self.contents;
         let stored = self.contents.release().cluster_version;
-        let expected = if is_new_cluster && stored < 5 {
+        let expected = if is_new_cluster && stored < 6 {
             ClusterVersion::SUPPORTED.0.into()
         } else {
-            stored.max(5)
+            stored.max(6)
         };
         wait_for(&format!("{release} has version {expected}"), || {
             let mut command = self.command(server_binary(), "upgrade status --json");

@@ -14,7 +14,8 @@ use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::write_identity;
 use hstore_runtime::random::{random_cluster_id, random_cluster_name, random_nonzero};
 use hstore_storage::os::OsDisk;
-use hstore_storage::snapshot::newest_unverified;
+use hstore_storage::snapshot::{SnapshotReader, newest_unverified};
+use hstore_storage::store::RecordReader;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::Security;
 
@@ -363,16 +364,20 @@ impl Member {
     }
 }
 
+/// Ranks a restored directory by the revision of its data. The revision to which the restore
+/// skipped only tells when that ran.
 fn restored_source(data: &Path) -> Result<Source, CommandError> {
-    let dir = data.join("snapshots");
-    let newest = newest_unverified(&OsDisk::new(), &dir)
-        .ok()
-        .and_then(|newest| newest.snapshot);
-    let (_path, header) = newest.ok_or_else(|| {
+    let (disk, dir) = (OsDisk::new(), data.join("snapshots"));
+    let read_machine = || {
+        let (path, _header) = newest_unverified(&disk, &dir).ok()?.snapshot?;
+        let snapshot = SnapshotReader::open(&disk, &path).ok()?;
+        RecordReader::open(&snapshot).ok()
+    };
+    let (machine, _records) = read_machine().ok_or_else(|| {
         command_error!(DataCorrupt, "{} has no readable snapshot", dir.display())
             .hint("restore it again")
     })?;
     Ok(Source::Snapshot {
-        revision: header.revision.0,
+        revision: machine.revision_gaps().original(machine.revision()).0,
     })
 }

@@ -19,6 +19,7 @@ use std::fs::{self, File, TryLockError};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use hstore_backup::restore::Newest;
 use hstore_client::local::Registry;
 use hstore_core::id::Term;
 use hstore_node::Stage;
@@ -36,10 +37,13 @@ use tokio::task::block_in_place;
 
 use self::assessment::Assessment;
 use self::identity::member_identity;
-use self::options::BUMP_DEFAULT;
 pub(crate) use self::options::{AFTER_HELP, Recover};
 use self::survivor::Survivor;
 use crate::render::Output;
+
+/// The bump of `--force-new-cluster` under a wrong clock, since etcd's command line cannot name one.
+/// It is a week of 1,500 writes per second.
+const FORCED_BUMP: u64 = 1_000_000_000;
 
 /// Exists from the first start with `--force-new-cluster` until a start without it.
 const FORCED: &str = "FORCED";
@@ -82,7 +86,8 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
             data: data.to_owned(),
             dry_run: false,
             yes: true,
-            bump_revision: BUMP_DEFAULT,
+            bump_revision: None,
+            fallback_bump: Some(FORCED_BUMP),
             assume_down: false,
             discard_damaged: false,
         };
@@ -126,6 +131,10 @@ async fn recover(
     }
     let mut assessment = Assessment::new(&survivor, args.assume_down).await?;
     assessment.check()?;
+    let newest = survivor.store().with_machine(Newest::of);
+    let by_clock = || newest.bump(survivor.store().revision());
+    let by_clock = || by_clock().or_else(|error| args.fallback_bump.ok_or(error));
+    let bump = args.bump_revision.map_or_else(by_clock, Ok)?;
     if !output.is_json() {
         output::eprint_line(assessment.text());
     }
@@ -135,7 +144,7 @@ async fn recover(
         assessment.check()?;
     }
     let details = assessment.json();
-    block_in_place(|| survivor.commit(args.bump_revision))?;
+    block_in_place(|| survivor.commit(bump))?;
     recovery::install(data)?;
     Ok(Some(details))
 }

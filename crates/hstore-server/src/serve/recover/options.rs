@@ -4,9 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// More revisions than a cluster issues in a week at 1,500 writes per second.
-pub(crate) const BUMP_DEFAULT: u64 = 1_000_000_000;
-
 pub(crate) const AFTER_HELP: &str = "\
 Use it only when a majority of the voters is lost for good. Stop all survivors, compare
 them with --dry-run, and recover the one with the highest term and then the highest index:
@@ -29,14 +26,12 @@ pub(crate) struct Recover {
     /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Increase the revision by COUNT, which must exceed the number of lost revisions.
-    #[arg(
-        long,
-        value_name = "COUNT",
-        default_value_t = BUMP_DEFAULT,
-        value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64)
-    )]
-    pub(crate) bump_revision: u64,
+    /// Increase the revision by exactly COUNT [default: beyond all used revisions].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) bump_revision: Option<u64>,
+    /// The increase if the clock cannot choose one. Without it, that is an error.
+    #[arg(skip)]
+    pub(crate) fallback_bump: Option<u64>,
     /// Count a member as down if its address accepts connections but no node identifies itself,
     /// as behind a proxy.
     #[arg(long)]

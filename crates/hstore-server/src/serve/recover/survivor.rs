@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use hstore_api::TLS_MIGRATION;
+use hstore_backup::restore::bump_error;
 use hstore_core::auth::TokenKey;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
@@ -163,12 +164,8 @@ impl Survivor {
         }
         // The node keeps its ID, unless its log ends before the allocation of that ID.
         let is_allocated = (NodeId(1)..=machine.notices().newest).contains(&self.identity.node);
-        let machine = machine.into_recovered_cluster(bump).ok_or_else(|| {
-            command_error!(
-                InvalidArgument,
-                "revision {revision} cannot be raised by {bump}"
-            )
-        })?;
+        let machine = machine.into_recovered_cluster(bump);
+        let machine = machine.ok_or_else(|| bump_error(revision, bump))?;
         let index = LogIndex(self.last.index.0.max(1));
         let identity = Identity {
             cluster: self.new_cluster,
