@@ -423,7 +423,7 @@ mod tests {
         assert_eq!(document["cluster"], expected);
         assert_eq!(
             document["effective"]["settings"]["backup-retention"],
-            json!({"value": "72h", "origin": "default", "changes_for": "cluster"})
+            json!({"value": "7d", "origin": "default", "changes_for": "cluster"})
         );
         let unset = r#"{"cluster":{"backup":null}}"#;
         patch(0, unset).await.assert_problem(412, "conflict");

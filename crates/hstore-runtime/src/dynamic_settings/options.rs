@@ -178,7 +178,7 @@ pub const BACKUP: ClusterOption = ClusterOption {
 pub const BACKUP_RETENTION: ClusterOption = ClusterOption {
     name: "backup-retention",
     help: "How far back the continuous backup can restore",
-    default: "72h",
+    default: "7d",
     validate: |text| backup_retention(text).map(|_| text.trim().to_owned()),
 };
 
