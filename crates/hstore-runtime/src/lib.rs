@@ -18,6 +18,7 @@ pub mod platform;
 mod pressure;
 pub mod random;
 pub mod recovery;
+pub mod scratch;
 mod signals;
 mod start_record;
 mod workers;

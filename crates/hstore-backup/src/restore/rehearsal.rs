@@ -1,10 +1,7 @@
 //! Replays an archive's whole log into a temporary store, and compares the result with every
 //! snapshot on the way. After a gap or an error, the replay starts again from the next snapshot.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
-
+use hstore_runtime::scratch::Scratch;
 use hstore_storage::store::Summary;
 use hstore_term::{CommandError, IoContext as _, command_error};
 
@@ -66,9 +63,13 @@ impl<'a> Rehearsal<'a> {
             if snapshot.name.point.index.0 + 1 < name.first.0 {
                 continue;
             }
-            let scratch = Scratch::create()?;
-            let file = self.archive.open_snapshot(*snapshot, &scratch.0).await?;
-            let mut chain = Chain::new(self.archive, load(&file, &scratch.0, name.cluster)?);
+            let parent = std::env::temp_dir();
+            let scratch = Scratch::create(&parent).io_context(parent.display())?;
+            let file = self
+                .archive
+                .open_snapshot(*snapshot, scratch.path())
+                .await?;
+            let mut chain = Chain::new(self.archive, load(&file, scratch.path(), name.cluster)?);
             self.compare_snapshots(&mut chain)?;
             return Ok(Some((chain, scratch)));
         }
@@ -104,24 +105,5 @@ impl<'a> Rehearsal<'a> {
             self.snapshots = rest;
         }
         Ok(())
-    }
-}
-
-/// A private temporary directory, which is removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn create() -> Result<Scratch, CommandError> {
-        let name = format!("hstore-verify-{:016x}", rand::random::<u64>());
-        let path = std::env::temp_dir().join(name);
-        let created = DirBuilder::new().mode(0o700).create(&path);
-        created.io_context(path.display())?;
-        Ok(Scratch(path))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _best_effort = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,7 +1,6 @@
 //! Converts a snapshot of the running etcd in a temporary directory, and compares the result.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
 use hstore_import::EtcdMember;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
+use hstore_runtime::scratch::Scratch;
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
 use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output, phrase};
@@ -26,7 +26,6 @@ const PAUSE_BASE: Duration = Duration::from_millis(1500);
 /// data. A takeover also reads the WAL and compares the data, and a second member loads it.
 const PAUSE_FACTOR: f64 = 1.5;
 
-const DIR_PREFIX: &str = "hstore-rehearsal-";
 const DIR_HINT: &str = "choose another directory with --temp-dir";
 
 pub(super) async fn run(
@@ -39,11 +38,11 @@ pub(super) async fn run(
     let parent = parent.unwrap_or(env_var("TMPDIR").as_deref().unwrap_or("/var/tmp").into());
     let dir = Scratch::create(&parent).io_context(parent.display());
     let dir = dir.map_err(|error| error.hint(DIR_HINT))?;
-    let file = dir.path.join("etcd.db");
+    let file = dir.path().join("etcd.db");
     etcd.download(&file, |bytes| check_space(&parent, bytes))
         .await?;
     let options = DataDirOptions {
-        data: Some(dir.path.join("data")),
+        data: Some(dir.path().join("data")),
         name: Some("rehearsal".to_owned()),
         cluster: None,
     };
@@ -130,46 +129,4 @@ fn convert(
     let time = started_at.elapsed();
     fs::remove_file(file).io_context(file.display())?;
     Ok((snapshot.contents().clone(), warnings, time))
-}
-
-/// A private directory that is removed on drop, or by the next check if this process is killed.
-///
-/// Invariant: while its process lives, it is locked or empty.
-struct Scratch {
-    path: PathBuf,
-    lock: File,
-}
-
-impl Scratch {
-    fn create(parent: &Path) -> std::io::Result<Scratch> {
-        let user = rustix::process::geteuid().as_raw();
-        for entry in fs::read_dir(parent)?.flatten() {
-            let path = entry.path();
-            if entry.file_name().to_string_lossy().starts_with(DIR_PREFIX)
-                && entry
-                    .metadata()
-                    .is_ok_and(|it| it.is_dir() && it.uid() == user)
-                && fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
-                && let Ok(lock) = File::open(&path)
-                && lock.try_lock().is_ok()
-            {
-                drop(Scratch { path, lock });
-            }
-        }
-        let path = parent.join(format!("{DIR_PREFIX}{:016x}", rand::random::<u64>()));
-        DirBuilder::new().mode(0o700).create(&path)?;
-        let lock = File::open(&path)?;
-        let scratch = Scratch { path, lock };
-        scratch.lock.lock()?;
-        Ok(scratch)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // After an interrupt, other threads may still create files.
-        if (0..10).all(|_attempt| fs::remove_dir_all(&self.path).is_err()) {
-            output::eprint_line(format!("warning: cannot remove {}", self.path.display()));
-        }
-    }
 }
