@@ -7,16 +7,17 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, ValueEnum};
 use hstore_term::decode::Encoding;
 
-use super::{Consistency, duration};
+use super::{Consistency, PlanOptions, duration};
 use crate::ownership::Owner;
 
 /// clap waives a requirement that conflicts with another given option, so an option repeats the
 /// conflicts of those that it requires.
-const NOT_WITH_SYNC: [&str; 5] = ["from_line", "skip_failed", "keep_ttl", "batch", "in_flight"];
+const NOT_WITH_PLAN: [&str; 5] = ["from_line", "skip_failed", "keep_ttl", "batch", "in_flight"];
 const NOT_WITH_WATCH: [&str; 2] = ["rev", "serializable"];
 
 /// Arguments for `import`.
 #[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("planned").args(["sync", "if_absent"]))]
 pub(crate) struct Import {
     /// Input file, a directory with one file per key, or `-` for standard input
     pub(crate) file: PathBuf,
@@ -33,6 +34,7 @@ pub(crate) struct Import {
     #[arg(long)]
     pub(crate) prefix: Option<OsString>,
     /// Check the input and show its first pairs (all with `--output raw`), or the changes of --sync
+    /// or --if-absent
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Text encoding, such as windows-1251 or shift_jis [default: detected]
@@ -63,14 +65,32 @@ pub(crate) struct Import {
     #[arg(long)]
     pub(crate) keep_ttl: bool,
     /// Write only the differences, and delete the other keys under --prefix
-    #[arg(long, requires = "prefix", conflicts_with_all = NOT_WITH_SYNC)]
+    #[arg(long, requires = "prefix", conflicts_with_all = NOT_WITH_PLAN)]
     pub(crate) sync: bool,
-    /// Show how --sync would change each value
-    #[arg(long, requires_all = ["sync", "dry_run"], conflicts_with_all = NOT_WITH_SYNC)]
+    /// Write only the keys that do not exist
+    #[arg(long, conflicts_with_all = NOT_WITH_PLAN)]
+    pub(crate) if_absent: bool,
+    /// Show how --sync or --if-absent would change each value
+    #[arg(long, requires_all = ["planned", "dry_run"], conflicts_with_all = NOT_WITH_PLAN)]
     pub(crate) diff: bool,
-    /// Skip the confirmation prompt of --sync
+    /// Skip the confirmation prompt of --sync and --if-absent
     #[arg(short, long)]
     pub(crate) yes: bool,
+}
+
+impl Import {
+    /// Returns whether the import compares its whole input with the cluster before it writes.
+    pub(crate) fn is_planned(&self) -> bool {
+        self.sync || self.if_absent
+    }
+
+    pub(crate) fn plan(&self) -> PlanOptions {
+        PlanOptions {
+            dry_run: self.dry_run,
+            diff: self.diff,
+            yes: self.yes,
+        }
+    }
 }
 
 /// The formats that `import` reads.

@@ -24,6 +24,8 @@ pub(crate) enum Skip {
     Permanent,
     WrittenAgain,
     Paired,
+    /// Only for `import --if-absent`, which the dashboard lacks.
+    Exists,
 }
 
 impl Skip {
@@ -36,6 +38,7 @@ impl Skip {
             Skip::Permanent => "it is permanent, and would expire",
             Skip::WrittenAgain => "written again since",
             Skip::Paired => "the other key of its move is skipped",
+            Skip::Exists => "it already exists",
         }
     }
 }
@@ -64,7 +67,7 @@ impl Difference {
     /// Returns whether a skip leaves the plan incomplete. Not deleting a live key does not.
     pub(crate) fn is_missed(&self) -> bool {
         match self.skip {
-            None => false,
+            None | Some(Skip::Exists) => false,
             Some(Skip::Lock | Skip::Leased) => self.new.is_some(),
             Some(_) => true,
         }

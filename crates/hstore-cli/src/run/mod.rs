@@ -179,28 +179,23 @@ pub(crate) fn needs_cluster(command: &Command) -> bool {
             | Command::Clear
             | Command::Exit
             | Command::Shell { .. }
-            | Command::Import(crate::args::Import {
-                dry_run: true,
-                sync: false,
-                ..
-            })
             | Command::Man { .. }
             | Command::Snapshot(Snapshot::Status { .. })
-    )
+    ) && !matches!(command, Command::Import(args) if args.dry_run && !args.is_planned())
 }
 
 /// Returns whether the command handles Ctrl-C itself, to clean up or report its progress.
 pub(crate) fn handles_interrupts(command: &Command) -> bool {
     matches!(
         command,
-        Command::Import(crate::args::Import { sync: false, .. })
-            | Command::Edit { .. }
+        Command::Edit { .. }
             | Command::Register(_)
             | Command::Bench(_)
             | Command::Watch(_)
             | Command::Lock(_)
             | Command::Elect(_)
     ) || matches!(command, Command::Export(args) if args.follow.watch)
+        || matches!(command, Command::Import(args) if !args.is_planned())
 }
 
 /// Returns buffered stdout for streaming output.

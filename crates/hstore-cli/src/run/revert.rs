@@ -66,6 +66,7 @@ pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failur
         changes: &changes,
         options,
         undoes_to: until.map(|_| to),
+        skips_existing: false,
     }
     .run(context)
     .await

@@ -66,6 +66,7 @@ pub(super) async fn run(
         changes: &changes,
         options: args.plan,
         undoes_to: None,
+        skips_existing: false,
     }
     .run(context)
     .await

@@ -8,6 +8,7 @@
 //!
 //! Storing a pair again changes only its revision, so an incomplete import is safe to rerun.
 
+mod absent;
 mod csv;
 mod directory;
 mod env;
@@ -19,6 +20,7 @@ mod preview;
 mod properties;
 mod reader;
 mod sink;
+mod sorted;
 mod source;
 mod store;
 mod sync;
@@ -91,6 +93,8 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
         .map_err(|error| Failure::io("reader thread", error))?;
     if args.sync {
         return sync::run(context, args, &prefix, items, reader).await;
+    } else if args.if_absent {
+        return absent::run(context, args, items, reader).await;
     }
     let mut importer = Importer {
         client,

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
 use hstore_client::etcdserverpb::{PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
-use hstore_client::{Error, ErrorCode, KeyRange};
+use hstore_client::{Error, ErrorCode, KeyRange, Revision};
 
-use super::Differences;
+use super::{Differences, existing};
 use crate::failure::Failure;
 use crate::report::{Action, Difference, PlanReport, Skip};
 use crate::run::Context;
@@ -81,11 +81,13 @@ pub(super) async fn run(
     changes: Differences<'_>,
     planned: &PlanReport,
     sizes: Sizes,
+    skips_existing: bool,
     signals: &mut Signals,
 ) -> Applied {
     let mut writer = Writer {
         context,
         signals,
+        skips_existing,
         copied_leases: BTreeMap::new(),
         shares_leases: None,
         missed: 0,
@@ -169,6 +171,7 @@ struct Writer<'a> {
     context: &'a Context,
     /// A signal stops the plan between two transactions, so that the undo command is exact.
     signals: &'a mut Signals,
+    skips_existing: bool,
     /// The leases of the sources, and those that were granted for their copies.
     copied_leases: BTreeMap<i64, i64>,
     /// Whether authentication is off, once that has been asked.
@@ -203,13 +206,13 @@ impl Writer<'_> {
             }
             sizes.add(&change);
             if !sizes.fit_one_transaction() {
-                self.write(&std::mem::take(&mut steps)).await?;
+                self.write(std::mem::take(&mut steps)).await?;
                 sizes = Sizes::default();
                 sizes.add(&change);
             }
             steps.push(Step::new(&change));
         }
-        self.write(&steps).await
+        self.write(steps).await
     }
 
     /// Returns the lease under which a key of `lease` gets another name.
@@ -238,7 +241,7 @@ impl Writer<'_> {
     }
 
     /// Writes `steps`. A refused transaction is halved until the cause is a single key.
-    async fn write(&mut self, mut steps: &[Step]) -> Result<(), Failure> {
+    async fn write(&mut self, mut steps: Vec<Step>) -> Result<(), Failure> {
         let (Context { client, view, .. }, mut len) = (self.context, steps.len());
         while let Some(part) = steps.chunks(len.max(1)).next() {
             while !self.report.is_atomic
@@ -252,6 +255,13 @@ impl Writer<'_> {
             match client.txn(request(part)).await {
                 Ok(response) if response.succeeded => {
                     self.record(part, response.header.map_or(0, |header| header.revision));
+                }
+                Ok(_) if self.skips_existing => {
+                    let keys: Vec<_> = part.iter().map(|it| it.key.clone()).collect();
+                    let found = existing(client, &keys, Revision(0)).await?;
+                    steps.retain(|it| !found.contains(&it.key));
+                    self.report.skipped += found.len() as u64;
+                    continue;
                 }
                 Ok(_) => {
                     return Err(Failure::Conflict(
@@ -284,7 +294,8 @@ impl Writer<'_> {
                     }
                 }
             }
-            steps = &steps[part.len()..];
+            let written = part.len();
+            steps.drain(..written);
         }
         Ok(())
     }
@@ -345,7 +356,7 @@ fn request(steps: &[Step]) -> TxnRequest {
     request
 }
 
-fn is_too_large(error: &Error) -> bool {
+pub(super) fn is_too_large(error: &Error) -> bool {
     matches!(
         error.code(),
         ErrorCode::RequestTooLarge | ErrorCode::TooManyOperations

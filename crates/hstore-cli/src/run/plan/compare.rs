@@ -1,13 +1,20 @@
 //! Finds the keys that differ between two states, in key order and bounded memory.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt as _, TryStreamExt as _};
-use hstore_client::{Client, Error, ErrorCode, KeyRange, KeyValue, Read, Revision};
+use hstore_client::etcdserverpb::response_op::Response;
+use hstore_client::etcdserverpb::{RangeRequest, TxnRequest};
+use hstore_client::{Client, Error, ErrorCode, KeyRange, KeyValue, Read, Revision, txn};
 
+use super::apply::is_too_large;
 use crate::failure::Failure;
 use crate::report::{Difference, Skip, has_same_contents};
+
+/// The number of keys that one transaction reads, which is the server's default limit.
+pub(in crate::run) const LOOKUP_KEYS_MAX: usize = 128;
 
 /// The pairs of a state, in key order.
 pub(in crate::run) type Pairs<'a> = LocalBoxStream<'a, Result<KeyValue, Failure>>;
@@ -40,13 +47,50 @@ pub(in crate::run) fn stored(
     pages.try_flatten().fuse().boxed_local()
 }
 
+/// Returns those of `keys` that exist at `revision`, or now for revision 0.
+pub(in crate::run) async fn existing(
+    client: &Client,
+    mut keys: &[Bytes],
+    revision: Revision,
+) -> Result<BTreeSet<Bytes>, Failure> {
+    let read = |key: &Bytes| {
+        txn::read(RangeRequest {
+            key: key.clone(),
+            revision: revision.0,
+            keys_only: true,
+            ..RangeRequest::default()
+        })
+    };
+    let (mut found, mut len) = (BTreeSet::new(), LOOKUP_KEYS_MAX);
+    while let Some(part) = keys.chunks(len).next() {
+        let request = TxnRequest {
+            success: part.iter().map(read).collect(),
+            ..TxnRequest::default()
+        };
+        let responses = match client.txn(request).await {
+            Err(error) if is_too_large(&error) && part.len() > 1 => {
+                len = part.len() / 2;
+                continue;
+            }
+            result => result.map_err(|error| explain(error, revision))?.responses,
+        };
+        for response in responses {
+            if let Some(Response::ResponseRange(range)) = response.response {
+                found.extend(range.kvs.into_iter().map(|pair| pair.key));
+            }
+        }
+        keys = &keys[part.len()..];
+    }
+    Ok(found)
+}
+
 fn explain(error: Error, revision: Revision) -> Failure {
     if error.code() != ErrorCode::Compacted || revision == Revision(0) {
         return error.into();
     }
     let message = format!(
-        "revision {revision} has been compacted; restore a backup into a scratch cluster with \
-         `hstore-server restore LOCATION --to-revision {revision}`, and export the keys from there"
+        "revision {revision} has been compacted; get the keys from a backup with \
+         `hstore-server backup export LOCATION PREFIX --to-revision {revision}`"
     );
     Failure::with_code(ErrorCode::Compacted, message)
 }

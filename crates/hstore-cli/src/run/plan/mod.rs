@@ -1,4 +1,5 @@
-//! Previews and writes a set of changes, for `revert`, `cp`, `mv` and `import --sync`.
+//! Previews and writes a set of changes, for `revert`, `cp`, `mv`, and `import` with `--sync` or
+//! `--if-absent`.
 //!
 //! Invariants:
 //! - The preview and the writes come from the same revision. A key that changed later is not written.
@@ -21,7 +22,8 @@ use hstore_term::output::eprint_line;
 
 use self::apply::{Applied, Sizes};
 pub(super) use self::compare::{
-    Differences, Pairs, converge, differences, join, keep_expiry, rebase, stored, with_current,
+    Differences, LOOKUP_KEYS_MAX, Pairs, converge, differences, existing, join, keep_expiry,
+    rebase, stored, with_current,
 };
 use super::signals::Signals;
 use super::{Context, output, undo};
@@ -46,6 +48,8 @@ pub(super) struct Plan<'a> {
     pub(super) options: PlanOptions,
     /// For an undo, the revision that it returns to.
     pub(super) undoes_to: Option<Revision>,
+    /// Whether the plan only creates keys, and skips one that appears meanwhile instead of stopping.
+    pub(super) skips_existing: bool,
 }
 
 impl Plan<'_> {
@@ -106,7 +110,15 @@ impl Plan<'_> {
             return Err(Failure::interrupted("canceled; no keys were changed"));
         }
         let mut signals = Signals::listen()?;
-        let applied = apply::run(context, changes(), &report, sizes, &mut signals).await;
+        let applied = apply::run(
+            context,
+            changes(),
+            &report,
+            sizes,
+            self.skips_existing,
+            &mut signals,
+        )
+        .await;
         let Applied { report, .. } = applied;
         undo::print_for_plan(
             context,
