@@ -39,6 +39,7 @@ use std::process::ExitCode;
 use hstore_doctor::nodes;
 pub use hstore_term::Exit;
 pub use hstore_term::prompt::secret as ask_secret;
+pub use run::export::offline::{ExportOptions, ExportStop, ExportWriter};
 pub use saved_context::SavedContext;
 
 /// The version and, if the build knew it, the commit, as in `0.2.0 (1a2b3c4d)`.

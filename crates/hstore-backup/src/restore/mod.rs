@@ -1,4 +1,4 @@
-//! Reads archives and snapshot files: lists, verifies, restores and prunes them.
+//! Reads archives and snapshot files: lists, verifies, exports, restores and prunes them.
 //!
 //! The functions block between their awaits, so they must not run on a runtime's worker thread.
 //!
@@ -8,6 +8,7 @@
 
 mod chain;
 mod conflict;
+mod keys;
 mod plan;
 mod point;
 mod prune;
@@ -20,6 +21,7 @@ mod time;
 pub mod timestamp;
 mod verify;
 
+pub use self::keys::KeysAt;
 pub use self::plan::{Plan, RestorePoint};
 pub use self::reader::{Archive, SnapshotFile};
 pub use self::replay::{Restored, Restorer};

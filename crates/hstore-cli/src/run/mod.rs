@@ -16,7 +16,7 @@ pub(crate) mod doctor;
 mod edit;
 mod elect;
 mod erase;
-mod export;
+pub(crate) mod export;
 mod history;
 mod import;
 mod keys;

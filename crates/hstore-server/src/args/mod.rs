@@ -27,7 +27,7 @@ pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
-pub(crate) use self::restore::{BackupCommand, BackupSource, Prune, Restore};
+pub(crate) use self::restore::{BackupCommand, BackupExport, BackupSource, Prune, Restore};
 pub(crate) use self::upgrade::UpgradeCommand;
 pub(crate) use crate::reach::connect::Certificates;
 pub(crate) use crate::reach::discover::ClusterSelector;
@@ -148,7 +148,7 @@ pub(crate) enum CliCommand {
     /// Show the TLS state, move a plaintext cluster to TLS, or rotate the CA.
     #[command(subcommand)]
     Tls(security::TlsCommand),
-    /// List or verify a continuous backup; enable it with `config set backup DIR`.
+    /// List, verify or export a continuous backup; enable it with `config set backup DIR`.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Create the data directory of a new cluster from a snapshot or a point in a continuous

@@ -71,7 +71,7 @@ impl CliCommand {
                 config.command,
                 ConfigCommand::Check(_) | ConfigCommand::Print { node: None, .. }
             ),
-            CliCommand::Backup(backup) => backup.source().source.is_none(),
+            CliCommand::Backup(backup) => backup.source().is_some_and(|it| it.source.is_none()),
             CliCommand::List(_)
             | CliCommand::Status(_)
             | CliCommand::Logs(_)
@@ -126,7 +126,7 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
             has_host,
             "-h HOST needs a running node: use `config print --node NODE`",
         ),
-        CliCommand::Backup(_) => (
+        CliCommand::Backup(backup) if backup.source().is_some() => (
             has_host,
             "-h HOST selects the cluster whose backup is read; pass it or SOURCE, not both",
         ),

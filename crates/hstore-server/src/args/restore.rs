@@ -1,9 +1,11 @@
 //! Arguments of `restore` and `backup`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use hstore_backup::restore::{RestorePoint, timestamp};
+use hstore_cli::ExportOptions;
 use hstore_core::id::{ClusterId, Revision};
 
 use super::NewDataDir;
@@ -103,8 +105,60 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         keys: Keys,
     },
+    /// Write the keys under a prefix as they were, for `hstore-cli import`.
+    #[command(after_help = EXPORT_HELP)]
+    Export(BackupExport),
     /// Delete the backups of the clusters that a recovered or restored one has replaced.
     Prune(Prune),
+}
+
+const EXPORT_HELP: &str = "\
+To bring back deleted keys, and leave the existing ones as they are:
+  hstore-server backup export /mnt/backup app/ --to-time '4d ago' | hstore-cli import - --if-absent";
+
+/// Arguments of `backup export`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupExport {
+    /// Snapshot file, backup directory or s3://BUCKET/PREFIX.
+    #[arg(value_name = "SOURCE")]
+    pub(crate) source: PathBuf,
+    /// Key prefix, such as app/.
+    #[arg(required_unless_present = "all")]
+    pub(crate) prefix: Option<OsString>,
+    /// Export all keys instead of a prefix.
+    #[arg(long, conflicts_with_all = ["prefix", "strip_prefix"])]
+    pub(crate) all: bool,
+    /// Export the keys at this revision [default: the latest].
+    #[arg(
+        long,
+        value_name = "REVISION",
+        conflicts_with = "to_time",
+        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
+    )]
+    to_revision: Option<i64>,
+    /// Export the keys at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
+    )]
+    to_time: Option<u64>,
+    /// ID of the cluster to read, if the backup holds several.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub(crate) source_cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    #[command(flatten)]
+    pub(crate) options: ExportOptions,
+}
+
+impl BackupExport {
+    /// Returns the requested state.
+    pub(crate) fn point(&self) -> RestorePoint {
+        let revision = self.to_revision.map(Revision).map(RestorePoint::Revision);
+        let time = self.to_time.map(RestorePoint::Time);
+        revision.or(time).unwrap_or(RestorePoint::Latest)
+    }
 }
 
 /// Arguments of `backup prune`.
@@ -124,11 +178,13 @@ pub(crate) struct Prune {
 }
 
 impl BackupCommand {
-    pub(crate) fn source(&self) -> &BackupSource {
+    /// Returns the source of a subcommand that can take it from a cluster's setting.
+    pub(crate) fn source(&self) -> Option<&BackupSource> {
         match self {
             BackupCommand::List(source)
             | BackupCommand::Verify { source, .. }
-            | BackupCommand::Prune(Prune { source, .. }) => source,
+            | BackupCommand::Prune(Prune { source, .. }) => Some(source),
+            BackupCommand::Export(_) => None,
         }
     }
 }

@@ -10,24 +10,34 @@ use hstore_backup::restore::{self, Archive, timestamp};
 use hstore_encryption::Identities;
 use hstore_runtime::dynamic_settings::BackupLocation;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
+use hstore_runtime::scratch;
 use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, Table, command_error, output};
 use serde_json::{Value, json};
 
 use crate::args::{BackupCommand, BackupSource, Output};
 use crate::reach::discover::find_cluster;
 
+pub(super) const SCRATCH_HINT: &str =
+    "set TMPDIR to a writable directory with room for twice the data";
+
 pub(super) async fn run(command: BackupCommand, output: Output) -> Result<Exit, CommandError> {
-    let archive = open_archive(&locate(command.source()).await?).await?;
+    let open = async |source: &BackupSource| open_archive(&locate(source).await?).await;
     match command {
-        BackupCommand::List(_) => {
-            list(&archive, output);
+        BackupCommand::List(source) => {
+            list(&open(&source).await?, output);
             Ok(Exit::Ok)
         }
-        BackupCommand::Verify { keys, .. } => {
+        BackupCommand::Verify { source, keys } => {
+            let archive = open(&source).await?;
+            scratch::remove_on_signal()?;
+            scratch::remove_abandoned(&std::env::temp_dir());
             let identities = Identities::read(&keys.identity)?;
             verify(&archive.with_identities(identities), output).await
         }
-        BackupCommand::Prune(args) => super::backup_prune::run(&archive, &args, output).await,
+        BackupCommand::Export(args) => super::backup_export::run(&args, output).await,
+        BackupCommand::Prune(args) => {
+            super::backup_prune::run(&open(&args.source).await?, &args, output).await
+        }
     }
 }
 
@@ -156,10 +166,8 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
     if let Some(error) = problems.iter().find(|it| it.code == ErrorCode::AuthFailed) {
         return Err(error.clone());
     }
-    let local = [ErrorCode::DataUnusable, ErrorCode::DiskFull];
-    if let Some(error) = problems.iter().find(|it| local.contains(&it.code)) {
-        let hint = "set TMPDIR to a writable directory with room for twice the data";
-        return Err(error.clone().hint(hint));
+    if let Some(error) = problems.iter().find(|it| is_about_scratch(it)) {
+        return Err(error.clone().hint(SCRATCH_HINT));
     }
     let totals = Totals::of(archive);
     if output.is_json() {
@@ -190,6 +198,11 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
             .unwrap_or("the objects may be intact; correct the cause, and verify again"),
     };
     Err(CommandError::new(first.code, message).hint(hint))
+}
+
+/// Returns whether the temporary directory, not the backup, caused an error of a replay.
+pub(super) fn is_about_scratch(error: &CommandError) -> bool {
+    [ErrorCode::DataUnusable, ErrorCode::DiskFull].contains(&error.code)
 }
 
 struct Totals {

@@ -1,6 +1,7 @@
 //! The subcommands. Argument parsing is in `args` and shared formatting in `render`.
 
 mod backup;
+mod backup_export;
 mod backup_prune;
 mod batch;
 mod cluster_config;

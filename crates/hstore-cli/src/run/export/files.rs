@@ -246,7 +246,7 @@ impl Exporter<'_> {
         let mut pages = link
             .client
             .pages(KeyRange::prefix(&self.prefix), read, None);
-        let mut records = Records::new(self.context, self.args, self.prefix.len());
+        let mut records = Records::of_export(self.context, self.args, self.prefix.len());
         let (mut revision, mut contents) = (read.revision, Vec::new());
         while let Some(page) = pages.next().await? {
             revision = page.revision;

@@ -3,6 +3,7 @@
 pub(super) mod encode;
 mod files;
 mod mirror;
+pub(crate) mod offline;
 mod reload;
 mod tree;
 
@@ -22,7 +23,7 @@ use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
 use crate::input::blocking;
 use crate::ownership::NOT_INHERITED;
-use crate::render::{self, Escaping};
+use crate::render::{self, Escaping, View};
 use crate::report::Data;
 use crate::run::progress::Progress;
 use crate::run::{Context, output, past};
@@ -60,18 +61,13 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
         pages = pages.counted();
     }
     let (mut progress, mut revision) = (None, 0);
-    let mut records = Records::new(context, args, prefix.len());
+    let mut records = Records::of_export(context, args, prefix.len());
     while let Some(page) = pages.next().await? {
         records.push(&page.pairs)?;
-        let encoder = &mut records.encoder;
-        if file
+        let is_unread = file
             .as_ref()
-            .map_or(context.view.is_terminal, AtomicFile::is_atomic)
-        {
-            write(file.as_mut(), &encoder.take())?;
-        } else {
-            encoder.drain(|bytes| write(file.as_mut(), bytes))?;
-        }
+            .map_or(context.view.is_terminal, AtomicFile::is_atomic);
+        records.flush(is_unread, |bytes| write(file.as_mut(), bytes))?;
         revision = page.revision.0;
         progress
             .get_or_insert_with(|| Progress::count(context.progress, page.count, "pairs"))
@@ -87,69 +83,95 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
         render::note(context.view.format, &warning);
     }
     write(file.as_mut(), &encoder.finish())?;
-    if leased > 0 {
-        let note = format!(
-            "the export has {} with a lease; once imported, such a key never expires, and a lock's \
-             key blocks that lock. --skip-leased leaves them out",
-            text::count(leased, "key")
-        );
-        render::note(context.view.format, &note);
+    if leased > 0 && !args.skip_leased {
+        render::note(context.view.format, &leased_note(leased));
     }
     let Some(file) = file else {
         return Ok(Data::Nothing);
     };
     file.finish()?;
-    if let Some(note) = extension_note(args) {
+    if let Some(note) = extension_note(args.file.as_deref(), args.format) {
         render::note(context.view.format, &note);
     }
     Ok(Data::Exported { pairs, revision })
 }
 
 /// Encodes the pairs that the arguments select.
-struct Records<'a> {
-    context: &'a Context,
-    args: &'a Export,
+struct Records {
+    view: View,
     encoder: Encoder,
     stripped_len: usize,
+    skip_leased: bool,
+    /// The number of encoded pairs.
     count: u64,
-    /// The number of those pairs that have a lease.
+    /// The number of pairs that have a lease, whether they were encoded or not.
     leased: u64,
 }
 
-impl<'a> Records<'a> {
-    fn new(context: &'a Context, args: &'a Export, prefix_len: usize) -> Records<'a> {
+impl Records {
+    fn new(
+        view: View,
+        format: Option<ExportFormat>,
+        stripped_len: usize,
+        skip_leased: bool,
+    ) -> Records {
         Records {
-            context,
-            args,
-            encoder: Encoder::new(args.format.unwrap_or(ExportFormat::Jsonl)),
-            stripped_len: if args.strip_prefix { prefix_len } else { 0 },
+            view,
+            encoder: Encoder::new(format.unwrap_or(ExportFormat::Jsonl)),
+            stripped_len,
+            skip_leased,
             count: 0,
             leased: 0,
         }
     }
 
+    fn of_export(context: &Context, args: &Export, prefix_len: usize) -> Records {
+        let stripped_len = if args.strip_prefix { prefix_len } else { 0 };
+        Records::new(context.view, args.format, stripped_len, args.skip_leased)
+    }
+
     fn push(&mut self, pairs: &[KeyValue]) -> Result<(), Failure> {
-        for pair in pairs
-            .iter()
-            .filter(|it| it.lease == 0 || !self.args.skip_leased)
-        {
-            self.count += 1;
+        for pair in pairs {
             self.leased += u64::from(pair.lease != 0);
+            if pair.lease != 0 && self.skip_leased {
+                continue;
+            }
+            self.count += 1;
             let key = pair.key.get(self.stripped_len..).unwrap_or_default();
             self.encoder.push(key, &pair.value).map_err(|reason| {
-                let key = text::excerpt(&self.context.view.text(&pair.key), 100);
+                let key = text::excerpt(&self.view.text(&pair.key), 100);
                 Failure::Usage(format!("cannot export the key {key}: {reason}"))
             })?;
         }
         Ok(())
     }
+
+    /// Writes the output so far. It ends within a record, unless no program can read it yet.
+    fn flush(
+        &mut self,
+        is_unread: bool,
+        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if is_unread {
+            return write(&self.encoder.take());
+        }
+        self.encoder.drain(write)
+    }
+}
+
+fn leased_note(leased: u64) -> String {
+    format!(
+        "the export has {} with a lease; once imported, such a key never expires, and a lock's key \
+         blocks that lock. --skip-leased leaves them out",
+        text::count(leased, "key")
+    )
 }
 
 /// The file's name never selects the format, because scripts rely on JSON Lines in `out.json`.
-fn extension_note(args: &Export) -> Option<String> {
-    let extension = super::import::extension(args.file.as_ref()?);
+fn extension_note(file: Option<&Path>, format: Option<ExportFormat>) -> Option<String> {
+    let extension = super::import::extension(file?);
     let named = ExportFormat::from_str(&extension, true).ok()?;
-    (args.format.is_none() && named != ExportFormat::Jsonl).then(|| {
+    (format.is_none() && named != ExportFormat::Jsonl).then(|| {
         format!("the file contains JSON Lines; to match its name, pass --format {extension}")
     })
 }

@@ -1,0 +1,138 @@
+//! `backup export`: writes the keys under a prefix, as they were at one point of a backup.
+//!
+//! Invariant: the replayed data and an unfinished output file are removed with the [`Scratch`].
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use hstore_backup::restore::{KeysAt, Plan, SnapshotFile};
+use hstore_cli::{ExportStop, ExportWriter};
+use hstore_encryption::Identities;
+use hstore_runtime::scratch::{self, Scratch};
+use hstore_term::phrase::count;
+use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use serde_json::json;
+
+use super::backup::{SCRATCH_HINT, is_about_scratch, is_url, open_archive};
+use crate::args::{BackupExport, Output};
+
+pub(super) async fn run(args: &BackupExport, output: Output) -> Result<Exit, CommandError> {
+    match export(args, output).await {
+        Ok(()) | Err(ExportStop::Closed) => Ok(Exit::Ok),
+        Err(ExportStop::Failed(error)) => Err(error),
+    }
+}
+
+async fn export(args: &BackupExport, output: Output) -> Result<(), ExportStop> {
+    let prefix = args.prefix.as_deref().unwrap_or_default().as_bytes();
+    let parent = std::env::temp_dir();
+    scratch::remove_on_signal()?;
+    // This removes a killed run's output file, whose name and inode the new one may reuse.
+    let scratch = Scratch::create(&parent).io_context(parent.display());
+    let mut writer = ExportWriter::open(&args.options, prefix.len())?;
+    let written = match &scratch {
+        Ok(scratch) => write(args, prefix, scratch, &mut writer).await,
+        Err(error) => Err(error.clone().hint(SCRATCH_HINT).into()),
+    };
+    let keys = match written {
+        Ok(keys) => keys,
+        Err(stop) => {
+            writer.abandon();
+            return Err(stop);
+        }
+    };
+    let pairs = writer.pairs();
+    for note in writer.finish()? {
+        if output.is_json() {
+            output::eprint_line(json!({ "note": note }));
+        } else {
+            output::eprint_line(format_args!("note: {note}"));
+        }
+    }
+    let (cluster, revision) = (keys.cluster, keys.revision);
+    let summary = if output.is_json() {
+        json!({ "pairs": pairs, "revision": revision.0, "cluster_id": cluster.to_string() })
+            .to_string()
+    } else {
+        let pairs = count(pairs, "key");
+        format!("exported {pairs} at revision {revision} of cluster {cluster}")
+    };
+    if args.options.file.is_some() {
+        output::print_line(summary);
+    } else {
+        output::eprint_line(summary);
+    }
+    Ok(())
+}
+
+/// Passes the records to `writer`, and fails if it has no pair then.
+async fn write(
+    args: &BackupExport,
+    prefix: &[u8],
+    scratch: &Scratch,
+    writer: &mut ExportWriter<'_>,
+) -> Result<KeysAt, ExportStop> {
+    if prefix.is_empty() && !args.all {
+        let error = command_error!(InvalidArgument, "the prefix is empty");
+        return Err(error.hint("to export all keys, pass --all instead").into());
+    }
+    if let Some(file) = writer.temporary_file() {
+        scratch.adopt(file).io_context(scratch.path().display())?;
+    }
+    let keys = read(args, scratch.path()).await.map_err(|error| {
+        if is_about_scratch(&error) {
+            return error.hint(SCRATCH_HINT);
+        }
+        error
+    })?;
+    for page in keys.pages(prefix) {
+        writer.write(page?)?;
+    }
+    if writer.pairs() == 0 {
+        return Err(no_keys_error(prefix, &keys, writer.leased()).into());
+    }
+    Ok(keys)
+}
+
+async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandError> {
+    let source = &args.source;
+    let identities = Identities::read(&args.keys.identity)?;
+    if source.is_dir() || is_url(source) {
+        let archive = open_archive(source).await?.with_identities(identities);
+        for error in archive.damaged_heads() {
+            output::eprint_line(format_args!("warning: {error}"));
+        }
+        let plan = Plan::new(
+            &archive,
+            archive.catalogs(),
+            args.source_cluster,
+            args.point(),
+        )?;
+        return KeysAt::replay(&archive, plan, scratch).await;
+    }
+    let file = SnapshotFile::open_with(source, &identities)?;
+    let cluster = file.read()?.header().cluster_id;
+    if args.source_cluster.is_some_and(|id| id != cluster) {
+        let source = source.display();
+        let error = command_error!(
+            InvalidArgument,
+            "{source} is a snapshot of cluster {cluster}"
+        );
+        return Err(error.hint("omit --source-cluster, or pass another SOURCE"));
+    }
+    KeysAt::load(&file, args.point(), scratch)
+}
+
+fn no_keys_error(prefix: &[u8], keys: &KeysAt, leased: u64) -> CommandError {
+    let mut place = format!("at revision {}", keys.revision);
+    if !prefix.is_empty() {
+        place = format!("under {} {place}", String::from_utf8_lossy(prefix));
+    }
+    if leased > 0 {
+        return command_error!(KeyNotFound, "the backup has only keys with a lease {place}")
+            .hint("an import would make them permanent; to export them, pass --skip-leased=false");
+    }
+    command_error!(KeyNotFound, "the backup has no keys {place}").hint(
+        "check the prefix, or choose a point before the delete with --to-time or --to-revision",
+    )
+}
