@@ -90,6 +90,7 @@ mod released;
 mod replicas;
 mod required_auth;
 mod scripted_start;
+mod selective_recovery;
 mod self_repair;
 mod settings;
 mod shell;

@@ -15,6 +15,7 @@ use regex::{Captures, Regex};
 
 use crate::harness::*;
 use crate::lifecycle::DetachedGuard;
+use crate::point_in_time::{await_archived, enable_backup};
 
 const TUTORIAL: &str = "docs/guide/getting-started.md";
 
@@ -249,6 +250,29 @@ fn leak_guide_works_as_printed() {
         shell.run("grep -rl kP3vX9qLm2Wd7RzT ."),
         (false, String::new())
     );
+}
+
+#[test]
+fn selective_recovery_works_as_printed() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    enable_backup(&world, &node);
+    for (key, value) in [("db/host", "db1"), ("db/pool", "10"), ("name", "shop")] {
+        node.put(format!("app/{key}"), value);
+    }
+    node.cli("delete app/ --prefix --yes").ok();
+    let revision = node.put("app/name", "store");
+    node.cli(format!("compact {revision}")).ok();
+    await_archived(&world, revision);
+
+    let page = "docs/guide/backup.md";
+    let text = read(page).replace("/mnt/backup", "archive");
+    let (_, rest) = text.split_once("## Undo a mistaken delete").unwrap();
+    let section = rest.split("\n## ").next().unwrap();
+    let mut shell = Shell::start(&world, world.command("sh", ""));
+    follow(page, section, |command| shell.run(command));
+    let values: Vec<_> = node.scan(b"app/").into_values().collect();
+    assert_eq!(values, ["db1", "10", "store"]);
 }
 
 /// The node's clock is an hour behind until the page lets time pass.

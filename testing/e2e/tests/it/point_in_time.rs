@@ -283,9 +283,8 @@ fn leases_users_and_functions_are_restored_as_of_the_point() {
     authenticate(&latest.address(), "worker", "secret").unwrap_err();
 }
 
-/// Follows the example in `docs/guide/backup.md`.
 #[test]
-fn prefix_delete_is_undone_from_a_scratch_cluster() {
+fn restored_copy_has_the_deleted_keys_and_no_backup() {
     let world = World::new();
     let live = world.start("n1", "");
     enable_backup(&world, &live);
