@@ -1,4 +1,4 @@
-//! Reads archives and snapshot files: lists, verifies, restores and prunes them.
+//! Reads archives and snapshot files: lists, verifies, exports, restores and prunes them.
 //!
 //! The functions block between their awaits, so they must not run on a runtime's worker thread.
 //!
@@ -9,6 +9,7 @@
 mod bump;
 mod chain;
 mod conflict;
+mod keys;
 mod plan;
 mod point;
 mod prune;
@@ -23,6 +24,7 @@ mod users;
 mod verify;
 
 pub use self::bump::{Newest, bump_error};
+pub use self::keys::KeysAt;
 pub use self::plan::{Plan, RestorePoint};
 pub use self::reader::{Archive, SnapshotFile};
 pub use self::replay::{Restored, Restorer};

@@ -92,6 +92,7 @@ mod required_auth;
 mod restore;
 mod restored_clients;
 mod scripted_start;
+mod selective_recovery;
 mod self_repair;
 mod settings;
 mod shell;
