@@ -162,7 +162,7 @@ pub(super) fn not_covered(
     catalogs: &[Catalog],
     point: RestorePoint,
 ) -> CommandError {
-    let remedy = "choose a point in an available range, or omit it to restore the latest state";
+    let remedy = "choose a point in an available range, or omit it for the latest state";
     command_error!(InvalidArgument, "{source} does not cover {point}")
         .hint(remedy.to_owned() + &describe_ranges(catalogs))
 }

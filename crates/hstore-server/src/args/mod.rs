@@ -27,7 +27,9 @@ pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
-pub(crate) use self::restore::{BackupCommand, BackupExport, BackupSource, Prune, Restore};
+pub(crate) use self::restore::{
+    BackupCommand, BackupExport, BackupSource, PointArgs, Prune, Restore,
+};
 pub(crate) use self::upgrade::UpgradeCommand;
 pub(crate) use crate::reach::connect::Certificates;
 pub(crate) use crate::reach::discover::ClusterSelector;

@@ -28,24 +28,8 @@ pub(crate) struct Restore {
     pub(crate) source: PathBuf,
     #[command(flatten)]
     pub(crate) target: NewDataDir,
-    /// Restore the state just before the write that follows this revision [default: the latest].
-    #[arg(
-        long,
-        value_name = "REVISION",
-        conflicts_with = "to_time",
-        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
-    )]
-    to_revision: Option<i64>,
-    /// Restore the state at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
-    #[arg(
-        long,
-        value_name = "TIME",
-        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
-    )]
-    to_time: Option<u64>,
-    /// ID of the cluster to restore, if the backup holds several.
-    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
-    pub(crate) source_cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub(crate) point: PointArgs,
     /// Which users and roles to restore, if they changed after the chosen point.
     #[arg(long, value_name = "WHICH")]
     users: Option<Users>,
@@ -90,9 +74,34 @@ impl Restore {
             Users::Latest => UserChoice::Latest,
         })
     }
+}
 
+/// The state that `restore` or `backup export` reads.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PointArgs {
+    /// Use the state just before the write that follows this revision [default: the latest].
+    #[arg(
+        long,
+        value_name = "REVISION",
+        conflicts_with = "to_time",
+        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
+    )]
+    to_revision: Option<i64>,
+    /// Use the state at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
+    )]
+    to_time: Option<u64>,
+    /// ID of the cluster to read, if the backup holds several.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub(crate) source_cluster: Option<ClusterId>,
+}
+
+impl PointArgs {
     /// Returns the requested state.
-    pub(crate) fn point(&self) -> RestorePoint {
+    pub(crate) fn get(&self) -> RestorePoint {
         match (self.to_revision, self.to_time) {
             (Some(revision), _) => RestorePoint::Revision(Revision(revision)),
             (None, Some(time_us)) => RestorePoint::Time(time_us),
@@ -141,37 +150,12 @@ pub(crate) struct BackupExport {
     /// Export all keys instead of a prefix.
     #[arg(long, conflicts_with_all = ["prefix", "strip_prefix"])]
     pub(crate) all: bool,
-    /// Export the keys at this revision [default: the latest].
-    #[arg(
-        long,
-        value_name = "REVISION",
-        conflicts_with = "to_time",
-        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
-    )]
-    to_revision: Option<i64>,
-    /// Export the keys at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
-    #[arg(
-        long,
-        value_name = "TIME",
-        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
-    )]
-    to_time: Option<u64>,
-    /// ID of the cluster to read, if the backup holds several.
-    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
-    pub(crate) source_cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub(crate) point: PointArgs,
     #[command(flatten)]
     pub(crate) keys: Keys,
     #[command(flatten)]
     pub(crate) options: ExportOptions,
-}
-
-impl BackupExport {
-    /// Returns the requested state.
-    pub(crate) fn point(&self) -> RestorePoint {
-        let revision = self.to_revision.map(Revision).map(RestorePoint::Revision);
-        let time = self.to_time.map(RestorePoint::Time);
-        revision.or(time).unwrap_or(RestorePoint::Latest)
-    }
 }
 
 /// Arguments of `backup prune`.

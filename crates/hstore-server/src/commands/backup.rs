@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_backup::catalog::Catalog;
 use hstore_backup::format::Point;
-use hstore_backup::restore::{self, Archive, timestamp};
+use hstore_backup::restore::{self, Archive, Plan, timestamp};
 use hstore_encryption::Identities;
 use hstore_runtime::dynamic_settings::BackupLocation;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
@@ -14,7 +14,7 @@ use hstore_runtime::scratch;
 use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, Table, command_error, output};
 use serde_json::{Value, json};
 
-use crate::args::{BackupCommand, BackupSource, Output};
+use crate::args::{BackupCommand, BackupSource, Output, PointArgs};
 use crate::reach::discover::find_cluster;
 
 pub(super) const SCRATCH_HINT: &str =
@@ -198,6 +198,35 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
             .unwrap_or("the objects may be intact; correct the cause, and verify again"),
     };
     Err(CommandError::new(first.code, message).hint(hint))
+}
+
+/// Finds a point in an archive, and says what the choice of its cluster depends on.
+pub(super) fn plan_point<'a>(
+    archive: &'a Archive,
+    point: &PointArgs,
+) -> Result<Plan<'a>, CommandError> {
+    for error in archive.damaged_heads() {
+        output::eprint_line(format_args!("warning: {error}"));
+    }
+    let plan = Plan::new(
+        archive,
+        archive.catalogs(),
+        point.source_cluster,
+        point.get(),
+    )?;
+    let mut catalogs = archive.catalogs().iter();
+    let is_origin = |it: &&Catalog| archive.successor_of(it) == Some(plan.catalog().cluster());
+    if let Some(origin) = catalogs
+        .find(is_origin)
+        .filter(|_| point.source_cluster.is_none())
+    {
+        let (chosen, origin) = (plan.catalog().cluster(), origin.cluster());
+        output::eprint_line(format_args!(
+            "note: using cluster {chosen}, which continues {origin}; if it was only a copy, \
+                 pass --source-cluster {origin}"
+        ));
+    }
+    Ok(plan)
 }
 
 /// Returns whether the temporary directory, not the backup, caused an error of a replay.

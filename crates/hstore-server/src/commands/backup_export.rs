@@ -5,7 +5,7 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use hstore_backup::restore::{KeysAt, Plan, SnapshotFile};
+use hstore_backup::restore::{KeysAt, SnapshotFile};
 use hstore_cli::{ExportStop, ExportWriter};
 use hstore_encryption::Identities;
 use hstore_runtime::scratch::{self, Scratch};
@@ -13,7 +13,7 @@ use hstore_term::phrase::count;
 use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
 use serde_json::json;
 
-use super::backup::{SCRATCH_HINT, is_about_scratch, is_url, open_archive};
+use super::backup::{SCRATCH_HINT, is_about_scratch, is_url, open_archive, plan_point};
 use crate::args::{BackupExport, Output};
 
 pub(super) async fn run(args: &BackupExport, output: Output) -> Result<Exit, CommandError> {
@@ -99,20 +99,12 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
     let identities = Identities::read(&args.keys.identity)?;
     if source.is_dir() || is_url(source) {
         let archive = open_archive(source).await?.with_identities(identities);
-        for error in archive.damaged_heads() {
-            output::eprint_line(format_args!("warning: {error}"));
-        }
-        let plan = Plan::new(
-            &archive,
-            archive.catalogs(),
-            args.source_cluster,
-            args.point(),
-        )?;
+        let plan = plan_point(&archive, &args.point)?;
         return KeysAt::replay(&archive, plan, scratch).await;
     }
     let file = SnapshotFile::open_with(source, &identities)?;
     let cluster = file.read()?.header().cluster_id;
-    if args.source_cluster.is_some_and(|id| id != cluster) {
+    if args.point.source_cluster.is_some_and(|id| id != cluster) {
         let source = source.display();
         let error = command_error!(
             InvalidArgument,
@@ -120,7 +112,7 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
         );
         return Err(error.hint("omit --source-cluster, or pass another SOURCE"));
     }
-    KeysAt::load(&file, args.point(), scratch)
+    KeysAt::load(&file, args.point.get(), scratch)
 }
 
 fn no_keys_error(prefix: &[u8], keys: &KeysAt, leased: u64) -> CommandError {

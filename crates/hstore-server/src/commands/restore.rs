@@ -5,9 +5,8 @@
 
 use std::path::Path;
 
-use hstore_backup::catalog::Catalog;
 use hstore_backup::restore::{
-    Plan, RestorePoint, Restored, Restorer, SnapshotFile, UserChoice, timestamp,
+    RestorePoint, Restored, Restorer, SnapshotFile, UserChoice, timestamp,
 };
 use hstore_core::auth::PasswordHash;
 use hstore_core::id::Revision;
@@ -19,7 +18,7 @@ use hstore_term::phrase::count;
 use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
-use super::backup::{is_url, open_archive};
+use super::backup::{is_url, open_archive, plan_point};
 use super::restore_etcd;
 use crate::args::{Output, Restore};
 use crate::serve::member_marker;
@@ -36,7 +35,8 @@ pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, Comma
 }
 
 async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
-    let (source, point) = (&restore.source, restore.point());
+    let (source, point) = (&restore.source, restore.point.get());
+    let source_cluster = restore.point.source_cluster;
     let identities = Identities::read(&restore.keys.identity)?;
     let password = restore.root_password_file.as_deref();
     let password = password.map(|file| read_password(file, None)).transpose()?;
@@ -48,28 +48,13 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     let is_etcd = restore_etcd::is_etcd_file(source) || is_etcd_directory(source);
     if !is_etcd && (source.is_dir() || is_url(source)) {
         let archive = open_archive(source).await?.with_identities(identities);
-        for error in archive.damaged_heads() {
-            output::eprint_line(format_args!("warning: {error}"));
-        }
-        let plan = Plan::new(&archive, archive.catalogs(), restore.source_cluster, point)?;
-        let mut catalogs = archive.catalogs().iter();
-        let is_origin = |it: &&Catalog| archive.successor_of(it) == Some(plan.catalog().cluster());
-        if let Some(origin) = catalogs
-            .find(is_origin)
-            .filter(|_| restore.source_cluster.is_none())
-        {
-            let (chosen, origin) = (plan.catalog().cluster(), origin.cluster());
-            output::eprint_line(format_args!(
-                "note: using cluster {chosen}, which continues {origin}; if it was only a copy, \
-                 pass --source-cluster {origin}"
-            ));
-        }
+        let plan = plan_point(&archive, &restore.point)?;
         let fill = async |restorer: Restorer<'_>| restorer.restore_archive(&archive, plan).await;
         return build(restore, password.as_ref(), output, fill).await;
     }
     let needs_log = restore.users() == Some(UserChoice::Latest);
     if is_etcd {
-        if point != RestorePoint::Latest || restore.source_cluster.is_some() || needs_log {
+        if point != RestorePoint::Latest || source_cluster.is_some() || needs_log {
             return Err(single_state_error(source, "an etcd snapshot"));
         }
         return restore_etcd::run(source, restore, password, output);
@@ -78,7 +63,7 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     let header = file.read()?.header().clone();
     let (revision, cluster) = (header.revision, header.cluster_id);
     let has_point = [RestorePoint::Latest, RestorePoint::Revision(revision)].contains(&point);
-    if !has_point || restore.source_cluster.is_some_and(|id| id != cluster) || needs_log {
+    if !has_point || source_cluster.is_some_and(|id| id != cluster) || needs_log {
         let content = format!("revision {revision} of cluster {cluster}");
         return Err(single_state_error(source, &content));
     }
