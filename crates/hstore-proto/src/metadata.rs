@@ -35,6 +35,14 @@ pub const SNAPSHOT_FORMAT: &str = "hstore-snapshot-format";
 /// snapshot. The response has the same metadata if the snapshot is encrypted.
 pub const SNAPSHOT_ENCRYPTION: &str = "hstore-snapshot-encryption";
 
+/// Snapshot request metadata with the value `true`, from a client that wants an unencrypted snapshot
+/// even if `backup-recipients` is set. [`SNAPSHOT_ENCRYPTION`] overrides it.
+pub const SNAPSHOT_PLAINTEXT: &str = "hstore-snapshot-plaintext";
+
+/// Snapshot request metadata: `linearizable` for every acknowledged write, or `serializable` for the
+/// node's own state. The latter is the default, as in etcd.
+pub const SNAPSHOT_CONSISTENCY: &str = "hstore-snapshot-consistency";
+
 /// Enroll request metadata: a random value that lets a node repeat its use of a single-use token.
 pub const ENROLL_NONCE: &str = "hstore-enroll-nonce";
 
