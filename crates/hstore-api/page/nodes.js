@@ -194,16 +194,32 @@ export function drawNodes() {
   drawDetails();
 }
 
-/** Saves a snapshot of the node that serves this page as a file. */
+/** Requests a snapshot with every acknowledged write. Without a quorum, offers this node's own data, and returns null if that is declined. */
+async function requestSnapshot() {
+  try {
+    return await ask("/cluster/snapshot", { method: "POST" });
+  } catch (refused) {
+    if (!["no_quorum", "timeout"].includes(refused.code)) throw refused;
+    const text = "This node cannot reach a majority, so its data may lack acknowledged writes. If the cluster still has a quorum, save from another node instead.";
+    if (!(await confirmed({ title: "Save possibly stale data?", text, yes: "Save anyway", danger: true }))) return null;
+    return ask("/cluster/snapshot?consistency=serializable", { method: "POST" });
+  }
+}
+
+/** Saves a snapshot as a file. */
 export async function snapshot() {
   try {
     const { effective } = await get("/cluster/config?consistency=serializable");
     const expectsEncryption = effective.settings["backup-recipients"].value !== "off";
     const encryption = expectsEncryption ? "It is encrypted to the keys in backup-recipients." : "It is not encrypted, because backup-recipients is off.";
-    const text = `This downloads a full copy of this node's store. ${encryption} Use hstore-server restore to create a new cluster from the file.`;
+    const text = `This downloads a full copy of the store. ${encryption} Use hstore-server restore to create a new cluster from the file.`;
     if (!(await confirmed({ title: "Save a snapshot?", text, yes: "Save" }))) return;
     notice("Creating snapshot…");
-    const response = await ask("/cluster/snapshot?encryption=auto", { method: "POST" });
+    const response = await requestSnapshot();
+    if (!response) {
+      notice("No snapshot was saved.");
+      return;
+    }
     const isEncrypted = response.headers.has("hstore-snapshot-encryption");
     if (expectsEncryption && !isEncrypted) {
       await response.body.cancel();

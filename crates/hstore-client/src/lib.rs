@@ -65,7 +65,7 @@ pub use page::{Page, Pages};
 pub use pem::TlsError;
 #[doc(hidden)]
 pub use race::Race;
-pub use snapshot::Snapshot;
+pub use snapshot::{Snapshot, SnapshotOptions};
 #[doc(hidden)]
 pub use takeover::TAKEOVER_METADATA;
 pub use tls::{NODE_NAME, Tls, describe_tls_error};

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse, StatusRequest};
+use hstore_proto::hstore::v1::GetSettingsRequest;
+use hstore_proto::hstore::v1::settings_client::SettingsClient;
 use hstore_proto::metadata;
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
@@ -18,6 +20,17 @@ use crate::retry::Kind;
 
 /// Timeout of the whole transfer, independent of the client's call timeout.
 const TIMEOUT: Duration = Duration::from_hours(1);
+
+/// Options for a snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotOptions {
+    /// Saves a node's local state, which may be stale, and needs no quorum. By default a snapshot
+    /// holds every write that was acknowledged before it began.
+    pub serializable: bool,
+    /// Asks for an unencrypted file even if `backup-recipients` is set, which then needs the root
+    /// role.
+    pub plaintext: bool,
+}
 
 /// A snapshot download in progress. It comes from a single node and cannot be resumed.
 pub struct Snapshot {
@@ -35,42 +48,36 @@ pub struct Snapshot {
 }
 
 impl Client {
-    /// Starts downloading the responding node's current state in the backup file format. The last
-    /// 32 bytes are the SHA-256 of the preceding ones, and the caller must verify them.
+    /// Starts downloading the store in the backup file format. The last 32 bytes are the SHA-256 of
+    /// the preceding ones, and the caller must verify them.
     ///
-    /// The file is not encrypted. While `backup-recipients` is set, that needs the root role.
-    pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.start_snapshot(false).await
-    }
-
-    /// Like [`Client::snapshot`], but the node encrypts the file if `backup-recipients` is set. The
-    /// last 32 bytes are then the SHA-256 of the encrypted file, and not a part of it.
-    pub async fn snapshot_for_recipients(&self) -> Result<Snapshot, Error> {
-        self.start_snapshot(true).await
-    }
-
-    async fn start_snapshot(&self, accepts_encryption: bool) -> Result<Snapshot, Error> {
-        let send =
-            |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
-        // Find a live node within the normal timeout, then attempt the transfer only once. Retrying
+    /// The node encrypts the file if `backup-recipients` is set. The last 32 bytes are then not a
+    /// part of it.
+    pub async fn snapshot(&self, options: SnapshotOptions) -> Result<Snapshot, Error> {
+        // Find a node within the normal timeout, then attempt the transfer only once. Retrying
         // under the long snapshot timeout would only delay the error.
-        let probe = self
-            .shared
-            .call(Kind::Read, self.call_options(), StatusRequest {}, send);
-        let (_status, address) = probe.await?;
+        let address = self.snapshot_source(options.serializable).await?;
         let channel = self.shared.pool().channel(&address)?;
-        // The status call has already authenticated, if that is required.
+        // That call has already authenticated, if that is required.
         let mut request = self.shared.request(SnapshotRequest {}, TIMEOUT);
-        // A node that was started with etcd's command line would otherwise send etcd's format.
-        let format = MetadataValue::from_static("hstore");
-        request
-            .metadata_mut()
-            .insert(metadata::SNAPSHOT_FORMAT, format);
-        if accepts_encryption {
-            let age = MetadataValue::from_static("age");
-            request
-                .metadata_mut()
-                .insert(metadata::SNAPSHOT_ENCRYPTION, age);
+        let consistency = if options.serializable {
+            "serializable"
+        } else {
+            "linearizable"
+        };
+        let encryption = if options.plaintext {
+            (metadata::SNAPSHOT_PLAINTEXT, "true")
+        } else {
+            (metadata::SNAPSHOT_ENCRYPTION, "age")
+        };
+        for (name, value) in [
+            // A node that was started with etcd's command line would otherwise send etcd's format.
+            (metadata::SNAPSHOT_FORMAT, "hstore"),
+            (metadata::SNAPSHOT_CONSISTENCY, consistency),
+            encryption,
+        ] {
+            let value = MetadataValue::from_static(value);
+            request.metadata_mut().insert(name, value);
         }
         let result = MaintenanceClient::new(channel).snapshot(request).await;
         let (headers, mut stream, _extensions) = result.map_err(stream_error)?.into_parts();
@@ -85,6 +92,24 @@ impl Client {
             remaining_bytes: first.remaining_bytes + first.blob.len() as u64,
             first: Some(first),
         })
+    }
+
+    /// Returns a live node. Unless `serializable` is set, it has applied every acknowledged write.
+    async fn snapshot_source(&self, serializable: bool) -> Result<Address, Error> {
+        let (shared, options) = (&self.shared, self.call_options());
+        if serializable {
+            let send = |channel, request| async move {
+                MaintenanceClient::new(channel).status(request).await
+            };
+            let probe = shared.call(Kind::Read, options, StatusRequest {}, send);
+            return Ok(probe.await?.1);
+        }
+        // Any user may make this linearizable read. It also makes the snapshot current on a node of
+        // release 0.5.0, which ignores the consistency in the request.
+        let send =
+            |channel, request| async move { SettingsClient::new(channel).get(request).await };
+        let request = GetSettingsRequest { serializable };
+        Ok(shared.call(Kind::Read, options, request, send).await?.1)
     }
 }
 

@@ -5,12 +5,15 @@
 //! - Only a few messages are buffered for a stalled client, which loses its backup slot after
 //!   `STALL_TIMEOUT`.
 //! - The stream ends with either the checksum or an error.
-//! - While `backup-recipients` is set, only root can get a snapshot that is not encrypted.
+//! - While `backup-recipients` is set, only root can get a snapshot that is not encrypted, and only
+//!   by asking for one.
+//! - A linearizable snapshot holds every write that was acknowledged before the request.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_encryption::{Encryptor, Recipients};
 use hstore_etcd_snapshot::Export;
@@ -25,9 +28,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::render::{self, ETCD_VERSION};
+use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{node_error, with_remedy};
 use crate::pipeline::call::{CallContext, RpcResult};
 
@@ -46,10 +51,70 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The default timeout for a whole snapshot, equal to the maximum RPC timeout.
 const TIMEOUT: Duration = Duration::from_hours(1);
 
-/// How long a snapshot waits to learn the current `backup-recipients`.
+/// How long a serializable snapshot waits to learn the current `backup-recipients`.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) type ResponseStream = BoxStream<SnapshotResponse>;
+
+/// What a request asks for in its metadata.
+struct Wanted {
+    is_etcd: bool,
+    is_linearizable: bool,
+    encryption: Encryption,
+}
+
+/// What a client expects while `backup-recipients` is set.
+#[derive(Clone, Copy)]
+enum Encryption {
+    Age,
+    Plaintext,
+    /// It knows nothing of encryption, like etcdctl, and would fail on an encrypted stream.
+    Unaware,
+}
+
+impl Wanted {
+    fn parse(headers: &MetadataMap, is_etcd_by_default: bool) -> Result<Wanted, Status> {
+        let format = choice(headers, metadata::SNAPSHOT_FORMAT, &["hstore", "etcd"])?;
+        let levels = ["linearizable", "serializable"];
+        let consistency = choice(headers, metadata::SNAPSHOT_CONSISTENCY, &levels)?;
+        let plaintext = choice(headers, metadata::SNAPSHOT_PLAINTEXT, &["true"])?;
+        // `hstore-cli` 0.5.0 asks for plaintext by not accepting encryption. Later releases always
+        // state a consistency, and the HTTP routes forward no user agent.
+        let agent = headers.get("user-agent");
+        let is_previous_cli = format == Some("hstore")
+            && consistency.is_none()
+            && agent.is_some_and(|it| it.as_bytes().starts_with(b"tonic/"));
+        let encryption = if headers.contains_key(metadata::SNAPSHOT_ENCRYPTION) {
+            Encryption::Age
+        } else if plaintext.is_some() || is_previous_cli {
+            Encryption::Plaintext
+        } else {
+            Encryption::Unaware
+        };
+        Ok(Wanted {
+            is_etcd: format.map_or(is_etcd_by_default, |it| it == "etcd"),
+            is_linearizable: consistency == Some("linearizable"),
+            encryption,
+        })
+    }
+}
+
+/// Returns the value of the metadata `name`, which must be one of `choices`.
+fn choice(
+    headers: &MetadataMap,
+    name: &'static str,
+    choices: &[&'static str],
+) -> Result<Option<&'static str>, Status> {
+    let Some(value) = headers.get(name) else {
+        return Ok(None);
+    };
+    let is_given = |choice: &&str| choice.as_bytes() == value.as_bytes();
+    let known = choices.iter().copied().find(is_given);
+    known.map(Some).ok_or_else(|| {
+        let detail = format!("{name} must be {}", choices.join(" or "));
+        status::failure(ErrorCode::InvalidArgument, detail)
+    })
+}
 
 /// Starts streaming a snapshot of this node's applied state.
 pub(crate) async fn start(
@@ -58,22 +123,25 @@ pub(crate) async fn start(
     is_etcd_by_default: bool,
 ) -> RpcResult<ResponseStream> {
     let call = CallContext::with_timeout(&request, node, TIMEOUT)?;
-    let is_etcd = match request.metadata().get(metadata::SNAPSHOT_FORMAT) {
-        None => is_etcd_by_default,
-        Some(format) if format == "etcd" => true,
-        Some(format) if format == "hstore" => false,
-        Some(_unknown) => {
-            let detail = format!("{} must be hstore or etcd", metadata::SNAPSHOT_FORMAT);
-            return Err(status::failure(ErrorCode::InvalidArgument, detail));
-        }
-    };
-    let recipients = recipients(node, &call, &request).await?;
-    let backup = if is_etcd {
+    let wanted = Wanted::parse(request.metadata(), is_etcd_by_default)?;
+    let catch_up = |wait: Duration| node.caught_up(call.deadline.min(Instant::now() + wait));
+    if wanted.is_linearizable {
+        catch_up(TIMEOUT_DEFAULT).await.map_err(node_error)?;
+    } else {
+        // `backup-recipients` may just have been set through another node. Without a quorum, a
+        // snapshot is needed most, so the local state decides.
+        let _stale = catch_up(CATCH_UP_WAIT).await;
+    }
+    // A request that is refused must not take a backup slot.
+    recipients(node, &call.principal, wanted.encryption)?;
+    let backup = if wanted.is_etcd {
         node.backup_as(encode_for_etcd, call.deadline).await
     } else {
         node.backup(call.deadline).await
     };
     let backup = backup.map_err(node_error)?;
+    // The node may have caught up with the setting while the backup was being prepared.
+    let recipients = recipients(node, &call.principal, wanted.encryption)?;
     if let Some(auditor) = &call.auditor {
         auditor.read_store();
     }
@@ -95,33 +163,34 @@ pub(crate) async fn start(
 }
 
 /// Returns the keys to encrypt the snapshot to, if any.
-async fn recipients(
+fn recipients(
     node: &Node,
-    call: &CallContext,
-    request: &Request<SnapshotRequest>,
+    principal: &Principal,
+    encryption: Encryption,
 ) -> Result<Option<Recipients>, Status> {
-    // The setting may just have been made through another node. Without a quorum, a snapshot is
-    // needed most, so the local state decides.
-    let _stale = node
-        .caught_up(call.deadline.min(Instant::now() + CATCH_UP_WAIT))
-        .await;
     let recipients = backup_recipients(&node.options());
     let recipients =
         recipients.map_err(|error| status::failure(ErrorCode::InvalidConfig, error))?;
-    if recipients.is_none()
-        || request
-            .metadata()
-            .contains_key(metadata::SNAPSHOT_ENCRYPTION)
-    {
-        return Ok(recipients);
-    }
-    if node.auth().is_unlimited(&call.principal) {
+    if recipients.is_none() {
         return Ok(None);
     }
     let code = ErrorCode::PermissionDenied;
-    let detail = "backup-recipients is set, so an unencrypted snapshot needs the root role. Save an \
-                  encrypted one with hstore-cli snapshot save";
-    Err(with_remedy(code, status::text(code), detail))
+    match encryption {
+        Encryption::Age => Ok(recipients),
+        Encryption::Plaintext if node.auth().is_unlimited(principal) => Ok(None),
+        Encryption::Plaintext => {
+            let detail = "backup-recipients is set, so an unencrypted snapshot needs the root \
+                          role. Save an encrypted one with hstore-cli snapshot save";
+            Err(with_remedy(code, status::text(code), detail))
+        }
+        Encryption::Unaware => {
+            // The message has the remedy too, because etcd's clients show no detail.
+            let text = "hstore: backup-recipients is set, and this client cannot save an encrypted \
+                        snapshot; use hstore-cli snapshot save FILE, with --format etcd \
+                        --plaintext for an unencrypted file that etcd can restore";
+            Err(with_remedy(code, text, text.trim_start_matches("hstore: ")))
+        }
+    }
 }
 
 fn encode_for_etcd(snapshot: SnapshotReader) -> Result<Box<dyn BackupSource>, SnapshotError> {

@@ -21,13 +21,15 @@ use crate::pipeline::admit::budget::BodySource;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 
 /// Request headers that are forwarded as gRPC metadata.
-const FORWARDED_HEADERS: [&str; 8] = [
+const FORWARDED_HEADERS: [&str; 10] = [
     "authorization",
     "grpc-timeout",
     metadata::HAS_LEADER,
     metadata::REQUEST,
+    metadata::SNAPSHOT_CONSISTENCY,
     metadata::SNAPSHOT_ENCRYPTION,
     metadata::SNAPSHOT_FORMAT,
+    metadata::SNAPSHOT_PLAINTEXT,
     "token",
     TRACEPARENT,
 ];

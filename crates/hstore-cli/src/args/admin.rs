@@ -11,7 +11,7 @@ use crate::completion::SETTINGS;
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Save a snapshot of the connected node; restore it with `hstore-server restore`
+    /// Save a snapshot with every acknowledged write; restore it with `hstore-server restore`
     Save {
         /// Destination file
         file: PathBuf,
@@ -30,6 +30,9 @@ pub(crate) enum Snapshot {
         /// Do not encrypt the file to the cluster's backup-recipients; needs the root role
         #[arg(long)]
         plaintext: bool,
+        /// Save the node's local, possibly stale state, which works without a quorum
+        #[arg(long)]
+        serializable: bool,
     },
     /// Verify an hstore or etcd snapshot file offline and summarize its contents
     Status {

@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use hstore_client::{Cause, SnapshotOptions};
 use hstore_core::auth::{PasswordHash, ROOT_USER};
 use hstore_core::error::ErrorCode;
 use hstore_encryption::Identities;
@@ -48,18 +49,23 @@ pub(super) async fn run(context: &Context, command: &Snapshot) -> Result<Data, F
             set_root_password,
             disable_auth,
             plaintext,
+            serializable,
         } => {
             let is_etcd = *format == SnapshotFormat::Etcd;
             if !is_etcd && (*set_root_password || *disable_auth) {
                 let message = "--set-root-password and --disable-auth require --format etcd";
                 return Err(Failure::usage(message));
             }
+            let options = SnapshotOptions {
+                serializable: *serializable,
+                plaintext: *plaintext,
+            };
             let output = create(file, *force)?;
             let report = if is_etcd {
                 let auth = EtcdAuth::read(context, *set_root_password, *disable_auth).await?;
-                save_for_etcd(context, file, output, auth).await?
+                save_for_etcd(context, file, output, options, auth).await?
             } else {
-                save(context, file, output, !plaintext).await?
+                save(context, file, output, options).await?
             };
             Ok(Data::SnapshotSaved(report))
         }
@@ -97,18 +103,36 @@ fn create(file: &Path, force: bool) -> Result<AtomicFile, Failure> {
     Ok(output)
 }
 
+/// Requests a snapshot. If no node is known to be current, the error names the way to get older data.
+async fn start(
+    context: &Context,
+    options: SnapshotOptions,
+) -> Result<hstore_client::Snapshot, Failure> {
+    context.client.snapshot(options).await.map_err(|error| {
+        let failure = Failure::from(error);
+        let cause = match failure.code() {
+            _ if options.serializable => return failure,
+            // A node that names itself as the cause refuses a serializable snapshot too.
+            ErrorCode::NoQuorum if !failure.has_cause(Cause::Specific) => "no quorum".to_owned(),
+            ErrorCode::Timeout => failure.to_string(),
+            _ => return failure,
+        };
+        let message = format!(
+            "cannot confirm that a node has every acknowledged write: {}. Pass the other members \
+             with --host, or use --serializable to save possibly stale data",
+            cause.trim_end_matches('.')
+        );
+        Failure::with_code(failure.code(), message)
+    })
+}
+
 /// Downloads a snapshot in hstore's format. Only an encrypted one is verified, by its checksum.
 async fn download(
     context: &Context,
+    mut snapshot: hstore_client::Snapshot,
     file: &Path,
     output: &mut AtomicFile,
-    may_encrypt: bool,
 ) -> Result<(SaveReport, Progress), Failure> {
-    let mut snapshot = if may_encrypt {
-        context.client.snapshot_for_recipients().await?
-    } else {
-        context.client.snapshot().await?
-    };
     let (is_encrypted, len) = (snapshot.is_encrypted(), snapshot.remaining_bytes);
     let (mut hasher, mut checksum) = (Sha256::new(), None);
     let progress = Progress::bytes(context.progress, Some(snapshot.remaining_bytes));
@@ -150,9 +174,10 @@ async fn save(
     context: &Context,
     file: &Path,
     mut output: AtomicFile,
-    may_encrypt: bool,
+    options: SnapshotOptions,
 ) -> Result<SaveReport, Failure> {
-    let (report, _progress) = download(context, file, &mut output, may_encrypt).await?;
+    let snapshot = start(context, options).await?;
+    let (report, _progress) = download(context, snapshot, file, &mut output).await?;
     blocking(move || {
         if !report.is_encrypted {
             open(&output.path)?.verify().map_err(Failure::from_backup)?;
@@ -168,11 +193,19 @@ async fn save_for_etcd(
     context: &Context,
     file: &Path,
     mut output: AtomicFile,
+    options: SnapshotOptions,
     auth: EtcdAuth,
 ) -> Result<SaveReport, Failure> {
+    let snapshot = start(context, options).await?;
+    if snapshot.is_encrypted() {
+        return Err(Failure::usage(
+            "backup-recipients is set, but a file for etcd is not encrypted; add --plaintext to \
+             accept that",
+        ));
+    }
     // This file is never finished, so it is removed when it is dropped.
     let mut native = create(&output.path.with_added_extension("hstore"), false)?;
-    let (mut report, progress) = download(context, file, &mut native, false).await?;
+    let (mut report, progress) = download(context, snapshot, file, &mut native).await?;
     let shows_progress = context.progress;
     let (bytes, warnings) = blocking(move || {
         let mut export = Export::new(open(&native.path)?).map_err(Failure::from_backup)?;

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use hstore_proto::status;
+use hstore_proto::{metadata, status};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng as _, SeedableRng as _};
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use crate::pipeline::call::direct;
@@ -120,12 +122,39 @@ async fn stalled_snapshot_ends_with_an_error() {
 }
 
 #[tokio::test]
+async fn previous_cli_asks_for_plaintext_by_naming_only_the_format() {
+    let world = world().await;
+    let key = "age1qtf8n77jl2vnnjhg05g9065k0wlpgqhrw95tmnxcy6zkh53mednqlc5pjt";
+    let (node, deadline) = (&world.node, Instant::now() + Duration::from_mins(1));
+    let set = node.set_option(&Principal::Node, "backup-recipients", Some(key), deadline);
+    set.await.unwrap();
+    let format = (metadata::SNAPSHOT_FORMAT, "hstore");
+    let consistency = (metadata::SNAPSHOT_CONSISTENCY, "linearizable");
+    let (tonic, go) = (("user-agent", "tonic/0.14"), ("user-agent", "grpc-go/1.0"));
+    for (headers, is_served) in [
+        (&[tonic, format][..], true),
+        (&[tonic], false),
+        (&[go, format], false),
+        (&[tonic, format, consistency], false),
+    ] {
+        let mut request = direct(node, SnapshotRequest {});
+        for &(name, value) in headers {
+            request.metadata_mut().insert(name, value.parse().unwrap());
+        }
+        let result = crate::services::snapshot::start(node, request, false).await;
+        let code = result.err().map(|error| status::read(&error).code);
+        let expected = (!is_served).then_some(ErrorCode::PermissionDenied);
+        assert_eq!(code, expected, "{headers:?}");
+    }
+}
+
+#[tokio::test]
 async fn request_metadata_overrides_the_default_format() {
     let world = world().await;
     let start = async |format: Option<&str>, is_etcd_by_default| {
         let mut request = direct(&world.node, SnapshotRequest {});
         if let Some(format) = format {
-            let name = hstore_proto::metadata::SNAPSHOT_FORMAT;
+            let name = metadata::SNAPSHOT_FORMAT;
             request.metadata_mut().insert(name, format.parse().unwrap());
         }
         crate::services::snapshot::start(&world.node, request, is_etcd_by_default).await

@@ -29,11 +29,20 @@ const FORCE: &[Param] = &[Param::query(
     "Proceed even if the cluster loses its quorum.",
 )];
 
-const ENCRYPTION: &[Param] = &[Param::query(
-    "encryption",
-    Kind::Choice(&["off", "auto"]),
-    "With `auto`, the file is encrypted if `backup-recipients` is set. The default is `off`.",
-)];
+const SNAPSHOT_PARAMS: &[Param] = &[
+    Param::query(
+        "consistency",
+        Kind::Choice(&["linearizable", "serializable"]),
+        "`linearizable` (the default) includes every acknowledged write; `serializable` saves \
+         this node's possibly stale state, and needs no quorum.",
+    ),
+    Param::query(
+        "encryption",
+        Kind::Choice(&["off", "auto"]),
+        "With `auto` (the default), the file is encrypted if `backup-recipients` is set. `off` \
+         then needs the root role.",
+    ),
+];
 
 const LOG_PARAMS: &[Param] = &[
     Param::query(
@@ -129,8 +138,8 @@ const fn action_route(
 const fn snapshot_route(route: Route) -> Route {
     route
         .requires(AccessLevel::Backup, &[SNAPSHOT.path])
-        .description("Download a snapshot of the responding node.")
-        .with_params(&[ENCRYPTION, TIMEOUT])
+        .description("Download a snapshot of the store.")
+        .with_params(&[SNAPSHOT_PARAMS, TIMEOUT])
         .responses(FILE, &[])
         .no_fuzzing()
 }

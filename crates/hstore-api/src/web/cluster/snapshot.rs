@@ -1,5 +1,5 @@
-//! `GET|POST /cluster/snapshot`: downloads this node's state in the same format as `hstore-cli
-//! snapshot save`.
+//! `GET|POST /cluster/snapshot`: downloads a snapshot, with the format and the defaults of
+//! `hstore-cli snapshot save`.
 
 use futures::stream;
 use hstore_proto::etcdserverpb::SnapshotRequest;
@@ -22,12 +22,17 @@ const AGE: HeaderValue = HeaderValue::from_static("age");
 /// Streams the snapshot with backpressure. Truncation is detectable because the last 32 bytes are
 /// the SHA-256 of the preceding data, or because decryption fails.
 pub(super) async fn snapshot(mut ctx: RequestContext) -> HttpResult {
-    let format = ctx.service.headers.entry(metadata::SNAPSHOT_FORMAT);
+    let headers = &mut ctx.service.headers;
+    let format = headers.entry(metadata::SNAPSHOT_FORMAT);
     format.or_insert(HeaderValue::from_static("hstore"));
-    if ctx.params.choice("encryption") == Some("auto") {
-        ctx.service
-            .headers
-            .insert(metadata::SNAPSHOT_ENCRYPTION, AGE);
+    let consistency = ctx.params.choice("consistency").unwrap_or("linearizable");
+    let consistency = HeaderValue::from_static(consistency);
+    headers.insert(metadata::SNAPSHOT_CONSISTENCY, consistency);
+    if ctx.params.choice("encryption") == Some("off") {
+        let yes = HeaderValue::from_static("true");
+        headers.insert(metadata::SNAPSHOT_PLAINTEXT, yes);
+    } else {
+        headers.insert(metadata::SNAPSHOT_ENCRYPTION, AGE);
     }
     let responses = ctx.service.stream(&SNAPSHOT, &SnapshotRequest {}).await?;
     let is_encrypted = responses
