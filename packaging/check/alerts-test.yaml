@@ -20,6 +20,7 @@ tests:
       - {series: hstore_backup_age_seconds, values: 59x60 61x60}
       - {series: hstore_backup_failing, values: 0x60 0x60}
       - {series: hstore_backup_unready_followers, values: 0x60 1x60}
+      - {series: hstore_settings_missing, values: 0x60 1x60}
       - {series: hstore_certificate_expiry_timestamp_seconds, values: 1300000x60 1200000x60}
       - {series: hstore_credentials_expiring, values: 0x60 1x60}
       - {series: hstore_certificates_not_yet_valid, values: 0x60 0x60}
@@ -33,7 +34,7 @@ tests:
       - {eval_time: 1h, expr: ALERTS, exp_samples: []}
       - eval_time: 2h
         expr: count(ALERTS{alertstate="firing", alertname!="HstoreClusterDown"})
-        exp_samples: [{value: 20}]
+        exp_samples: [{value: 21}]
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="HstoreClusterDown"}', value: 1}]

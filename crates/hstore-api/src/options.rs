@@ -49,6 +49,8 @@ pub struct ApiConfig {
     pub streams_max: Option<u32>,
     /// The origins whose pages may use etcd's HTTP paths. `*` stands for any.
     pub cors: Arc<[String]>,
+    /// The names of the cluster settings that this node has variables for.
+    pub cluster_variables: Arc<[&'static str]>,
 }
 
 impl ApiConfig {

@@ -116,6 +116,8 @@ codes! {
     DoubtfulTimes = "doubtful_times", "Some revisions were dated by a clock that was wrong or unconfirmed.";
     BackupPredecessor = "backup_predecessor", "The backup of a replaced cluster is kept.";
     AnonymousAccess = "anonymous_access", "A node serves clients that have no credentials.";
+    BackupStopped = "backup_stopped", "A restore has turned the continuous backup off.";
+    SettingMissing = "setting_missing", "A node has a variable for a setting that the cluster never had.";
 }
 
 /// A diagnosed problem and its suggested fix.

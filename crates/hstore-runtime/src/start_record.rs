@@ -2,6 +2,7 @@
 //!
 //! The record is replaced atomically by rename, and only if its content has changed.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -72,6 +73,9 @@ pub struct StartRecord {
     /// Whether the node was started in the background.
     #[serde(default)]
     pub detached: bool,
+    /// The cluster settings that this node has yet to give the cluster that it founds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub initial_settings: BTreeMap<String, String>,
     /// The explicitly configured settings, from any source.
     #[serde(default)]
     pub settings: toml::Table,

@@ -91,6 +91,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A member of {{ $labels.job }} cannot use the backup location. Run hstore-cli doctor."
+      - alert: HstoreSettingMissing
+        expr: max by (job) (hstore_settings_missing) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has had no backup since its restore, or lacks a setting that a variable asks for. Run hstore-cli doctor."
       - alert: HstoreCertificateExpiring
         expr: hstore_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

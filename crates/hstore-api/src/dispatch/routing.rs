@@ -164,6 +164,7 @@ impl Services {
         let settings = SettingsServer::new(SettingsService {
             node: node(),
             start: context.settings,
+            cluster_variables: Arc::clone(&options.cluster_variables),
         });
         let watch = WatchService {
             node: node(),
@@ -185,6 +186,7 @@ impl Services {
             lifecycle: context.lifecycle,
             data_dir: context.data_folder,
             host_probe: context.examiner,
+            cluster_variables: Arc::clone(&options.cluster_variables),
             stats_history,
         });
         Services(BTreeMap::from([

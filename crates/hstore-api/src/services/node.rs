@@ -20,7 +20,7 @@ use crate::errors::node_error;
 use crate::host_probe::HostProbe;
 use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::call::{CallContext, RpcResult};
-use crate::stats::{self, DAY_METADATA, StatsHistory};
+use crate::stats::{self, DAY_METADATA, StatsHistory, missing_settings};
 
 /// The number of log lines returned if the request sets no limit.
 const LOG_LINES_DEFAULT: usize = 500;
@@ -31,6 +31,7 @@ pub(crate) struct NodeService {
     pub(crate) lifecycle: Arc<dyn Lifecycle>,
     pub(crate) data_dir: String,
     pub(crate) host_probe: HostProbe,
+    pub(crate) cluster_variables: Arc<[&'static str]>,
     pub(crate) stats_history: Arc<StatsHistory>,
 }
 
@@ -41,6 +42,7 @@ implement!(
             &self,
             request: Request<NodeStatusRequest>,
         ) -> RpcResult<NodeStatusResponse> {
+            let missing = missing_settings::problems(&self.node, &self.cluster_variables).await;
             let status = self.node.status();
             let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
             let data_dir = self.data_dir.clone();
@@ -71,6 +73,7 @@ implement!(
             response
                 .problems
                 .extend(self.stats_history.elections.problem());
+            response.problems.extend(missing);
             response.vitals = stats::decode(&self.node.note());
             Ok(Response::new(response))
         }

@@ -1,18 +1,19 @@
 //! hstore's Settings service: changes settings at runtime and reports this node's effective values.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use hstore_core::options::RESTORED_FROM;
-use hstore_core::options::{OPTION_VALUE_BYTES_MAX, SetOption};
+use hstore_core::options::SetOption;
 use hstore_core::settings::{
     ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
     SettingsVersion,
 };
 use hstore_core::user_limit::UserLimit;
+use hstore_core::version::ClusterVersion;
 use hstore_node::{MemoryPlan, Node};
 use hstore_proto::hstore::v1::{
     self, ChangeSettingsRequest, ChangeSettingsResponse, EffectiveSetting, GetSettingsRequest,
@@ -20,6 +21,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status;
 use hstore_runtime::dynamic_settings;
+use hstore_runtime::dynamic_settings::expected::{is_internal, with_evidence};
 use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF, OPTIONS};
 use hstore_term::units::format_bytes;
 use tonic::{Request, Response, Status};
@@ -92,6 +94,7 @@ impl StartSettings {
 pub(crate) struct SettingsService {
     pub(crate) node: Node,
     pub(crate) start: StartSettings,
+    pub(crate) cluster_variables: Arc<[&'static str]>,
 }
 
 implement!(
@@ -115,7 +118,7 @@ implement!(
                 version: setting.version.0,
             });
             let options = settings.options();
-            let listed = options.iter().filter(|(name, _)| *name != RESTORED_FROM);
+            let listed = options.iter().filter(|(name, _)| !is_internal(name));
             let options = listed.map(|(name, value)| v1::Setting {
                 key: name.to_owned(),
                 node_id: 0,
@@ -149,7 +152,7 @@ implement!(
             let changed = Box::pin(self.node.change_options(
                 &call.principal,
                 command,
-                options,
+                with_evidence(options, |name| self.records_unset(name)),
                 call.deadline,
             ));
             let version = changed.await.map_err(node_error)?;
@@ -159,6 +162,13 @@ implement!(
 );
 
 impl SettingsService {
+    /// Release 0.5.0 lists the record of an unset as a setting, and then refuses to replace the
+    /// settings as a whole. While it can still run, only a variable is reason enough for that.
+    fn records_unset(&self, name: &str) -> bool {
+        self.node.cluster_version() >= ClusterVersion::SUPPORTED
+            || self.cluster_variables.contains(&name)
+    }
+
     /// Returns an option's value. A per-user limit names other users, whom only root may see.
     fn visible(&self, principal: &Principal, name: &str, value: &str) -> String {
         match principal {
@@ -290,17 +300,11 @@ fn parse_option(
     if earlier.iter().any(|other| other.name == name) {
         return Err(reject("it is changed more than once"));
     }
-    let value = change.value.as_deref().map(option.validate).transpose();
-    let set = SetOption {
+    let value = change.value.as_deref().map(|text| option.parse(text));
+    Ok(SetOption {
         name: name.to_owned(),
-        value: value.map_err(|expected| reject(&expected))?,
-    };
-    if !set.is_valid() {
-        return Err(reject(&format!(
-            "use at most {OPTION_VALUE_BYTES_MAX} bytes"
-        )));
-    }
-    Ok(set)
+        value: value.transpose().map_err(|expected| reject(&expected))?,
+    })
 }
 
 fn parse_change(change: v1::SettingChange, start: &StartSettings) -> Result<SettingChange, Status> {

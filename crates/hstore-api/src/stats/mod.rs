@@ -11,6 +11,7 @@ mod day;
 mod elections;
 mod history;
 mod limits;
+pub(crate) mod missing_settings;
 mod window;
 
 use std::sync::Arc;

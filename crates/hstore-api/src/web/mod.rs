@@ -378,7 +378,7 @@ impl WebState {
             Endpoint::Checks(checks) => health::checks(&self.node, options, checks, query).await,
             Endpoint::Metrics => {
                 let (limits, takeover) = (&self.hub.stats.limits, self.hub.lifecycle.takeover());
-                metrics::metrics(&self.node, limits, &options.security, takeover)
+                metrics::metrics(&self.node, limits, options, takeover)
             }
             Endpoint::OpenApi => match Params::parse(route.params, params, query) {
                 Ok(_none) => openapi::openapi(&self.router, &self.node.status().version),

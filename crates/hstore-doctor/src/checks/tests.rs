@@ -190,6 +190,22 @@ fn backup_is_judged_by_the_leaders_report() {
 }
 
 #[test]
+fn missing_settings_are_reported_once() {
+    let expected = "problem backup_stopped; problem setting_missing n2,n3; \
+                    problem setting_missing n3";
+    check(expected, |facts| {
+        for node in &mut facts.nodes[1..] {
+            node.status.get_or_insert_default().problems = vec![
+                format!("{}: /a", reported::BACKUP_STOPPED),
+                format!("{}: a", reported::SETTING_MISSING),
+            ];
+        }
+        let own = format!("{}: b", reported::SETTING_MISSING);
+        facts.status().problems.push(own);
+    });
+}
+
+#[test]
 fn lost_quorum_is_an_outage() {
     check("outage no_quorum n2,n3; problem node_down n3", |facts| {
         facts.disconnect(Probe::Refused, Process::NotLocal);

@@ -4,6 +4,7 @@
 //! Invariant: `parse_value` is the inverse of `format_value`.
 
 mod backup_location;
+pub mod expected;
 pub mod options;
 mod repair;
 mod retention;
@@ -20,6 +21,11 @@ use hstore_term::units::{format_bytes, format_duration, parse_bytes, parse_durat
 
 pub use backup_location::{BackupLocation, S3Location};
 pub use repair::repair_config;
+
+/// Returns the name of the environment variable for a setting.
+pub fn env_var_of(setting: &str) -> String {
+    format!("HSTORE_{}", setting.replace('-', "_").to_uppercase())
+}
 
 /// Parses a setting name. Fails if it is unknown or cannot be changed at runtime.
 pub fn parse_key(name: &str, startup_keys: &[&str]) -> Result<SettingKey, String> {

@@ -1,9 +1,9 @@
 //! The cluster settings that are stored as replicated options. They have no flag, and apply to the
-//! whole cluster.
+//! whole cluster. Each has a variable, which gives a new cluster its initial value.
 
 use std::time::Duration;
 
-use hstore_core::options::Options;
+use hstore_core::options::{OPTION_VALUE_BYTES_MAX, Options};
 use hstore_core::user_limit::{self, UserLimit};
 use hstore_core::version::ClusterVersion;
 use hstore_encryption::Recipients;
@@ -202,6 +202,15 @@ impl ClusterOption {
         } else {
             ClusterVersion(2)
         }
+    }
+
+    /// Returns the text to store for `text`, or a description of the valid values.
+    pub fn parse(&self, text: &str) -> Result<String, String> {
+        let value = (self.validate)(text)?;
+        if value.len() > OPTION_VALUE_BYTES_MAX {
+            return Err(format!("use at most {OPTION_VALUE_BYTES_MAX} bytes"));
+        }
+        Ok(value)
     }
 
     /// Returns whether the value is a [`UserLimit`].

@@ -2,24 +2,24 @@
 //! `cluster_config` for the settings of a running cluster.
 
 use hstore_runtime::StartRecord;
-use hstore_runtime::dynamic_settings::options::{ClusterOption, OPTIONS};
+use hstore_runtime::dynamic_settings::options::OPTIONS;
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::{Map, Value, json};
 
 use super::cluster_config;
 use crate::args::{ClusterSelector, ConfigCommand, ConfigSources, Output};
-use crate::settings::{Kind, Layer, Origin, Reuse, Settings, Sources, env_var_of};
+use crate::settings::{Kind, Layer, Origin, Reuse, Settings, Sources};
 
 pub(super) async fn run(command: ConfigCommand, output: Output) -> Result<Exit, CommandError> {
     match command {
         ConfigCommand::Check(sources) => {
-            warn_about_cluster_variables();
             let layer = load_validated(sources)?;
             let configured = layer
                 .iter()
                 .filter(|(_, configured)| configured.origin != Origin::Default);
-            let count = configured.count();
+            let variables = OPTIONS.iter().filter_map(|option| layer.get(option.name));
+            let count = configured.count() + variables.count();
             if output.is_json() {
                 output::print_line(json!({ "ok": true, "given": count }));
             } else {
@@ -57,19 +57,6 @@ pub(super) async fn run(command: ConfigCommand, output: Output) -> Result<Exit, 
         }
     }
     Ok(Exit::Ok)
-}
-
-/// Warns about variables that name a setting which only a running cluster has.
-pub(super) fn warn_about_cluster_variables() {
-    for ClusterOption { name, .. } in OPTIONS {
-        let variable = env_var_of(name);
-        if std::env::var_os(&variable).is_some_and(|value| !value.is_empty()) {
-            output::eprint_line(format_args!(
-                "warning: ignoring {variable}; {name} is stored in the cluster, so run \
-                 hstore-server config set {name} VALUE"
-            ));
-        }
-    }
 }
 
 /// Returns the settings that `start` would use, including those that it keeps.

@@ -96,10 +96,6 @@ async fn run(
     } else {
         output.into()
     };
-    // The process that spawned or restarted this one has already warned.
-    if !launch.background && !launch.recorded {
-        super::config::warn_about_cluster_variables();
-    }
     if launch.detach && !launch.background {
         let arguments = child_arguments();
         // Blocking on the pipe is fine because the process has no other work.

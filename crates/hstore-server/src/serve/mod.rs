@@ -35,6 +35,7 @@ mod files;
 mod formation;
 mod formation_record;
 mod gate;
+mod initial_settings;
 mod join;
 pub(crate) mod member_marker;
 mod open_files;

@@ -37,7 +37,7 @@ use super::run::founding;
 use super::run::listeners::Listeners;
 use super::run::server::{RunningServer, register, registry_entry};
 use super::supervisor::Supervisor;
-use super::{formation_record, member_marker, removal};
+use super::{formation_record, initial_settings, member_marker, removal};
 use crate::ports::{self, Ports};
 use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
@@ -74,6 +74,7 @@ pub(super) async fn start(
     record.peer_address = ports.peer.bound.to_string();
     record.detached = options.background;
     plan.layer.save(&mut record);
+    initial_settings::note(&mut record, &plan, &directory, options.recorded)?;
     let name_is_generated = options.sources.settings()?.name.is_none();
     let mut admission = Admission {
         options,
@@ -130,6 +131,7 @@ pub(super) async fn start(
     } else {
         founding::resume_leases(&node, &data, &settings);
     }
+    Box::pin(initial_settings::apply(&node, &mut record, &data)).await?;
     let monitor = Monitor::new(
         &node,
         &data,

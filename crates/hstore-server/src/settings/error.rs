@@ -57,6 +57,13 @@ pub(crate) enum Problem {
         origin: String,
         expected: String,
     },
+    /// The value is omitted, because it may be a misplaced secret.
+    #[error("invalid {key} ({origin}): {expected}")]
+    InvalidClusterValue {
+        key: &'static str,
+        origin: String,
+        expected: String,
+    },
     /// Two settings are incompatible.
     #[error("{0}")]
     Conflict(String),

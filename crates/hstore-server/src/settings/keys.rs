@@ -5,6 +5,8 @@
 //! - The setting `a-b` has the flag `--a-b`, the variable `HSTORE_A_B` and the file key `a-b`.
 //! - A name is never reused with a different meaning.
 
+use hstore_runtime::dynamic_settings::env_var_of;
+
 /// The definition of a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Key {
@@ -298,11 +300,6 @@ impl Key {
     pub(crate) fn env_var(&self) -> String {
         env_var_of(self.name)
     }
-}
-
-/// Returns the name of the environment variable for a setting.
-pub(crate) fn env_var_of(setting: &str) -> String {
-    format!("HSTORE_{}", setting.replace('-', "_").to_uppercase())
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
 //! Layers of unparsed setting values and their origins. The precedence is flags, environment,
 //! settings file, recorded settings, defaults.
 //!
-//! Values are parsed once, by `Settings::parse`. A layer only contains settings defined in `KEYS`.
+//! Values are parsed once, by `Settings::parse`. A layer only contains settings defined in `KEYS`,
+//! and the variables for cluster settings, which are neither listed nor recorded.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use hstore_node::MemoryPlan;
-use hstore_runtime::dynamic_settings::options::ClusterOption;
+use hstore_runtime::dynamic_settings::env_var_of;
+use hstore_runtime::dynamic_settings::options::{ClusterOption, OPTIONS};
 use hstore_term::text::{edit_distance, nearest, split_list};
 use hstore_term::units::format_bytes;
 
@@ -135,21 +137,31 @@ impl Layer {
         }
     }
 
-    /// Reads the non-empty `HSTORE_*` variables. Likely typos are rejected. Other unknown variables
-    /// are ignored, because orchestrators generate them from service names.
+    /// Reads the `HSTORE_*` variables. Likely typos are rejected. Other unknown variables are
+    /// ignored, because orchestrators generate them from service names. So are empty ones, except
+    /// those for cluster settings, which `Settings::parse` rejects.
     pub(crate) fn from_env(
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Layer, SettingsError> {
-        let known: BTreeMap<String, &'static Key> =
-            KEYS.iter().map(|key| (key.env_var(), key)).collect();
+        let names = KEYS.iter().map(|key| key.name);
+        let names = names.chain(OPTIONS.iter().map(|option| option.name));
+        let known: BTreeMap<String, &'static str> =
+            names.map(|name| (env_var_of(name), name)).collect();
         let mut layer = Layer::default();
         let mut problems = Vec::new();
         for (variable, value) in variables {
-            if value.is_empty() || !variable.starts_with("HSTORE_") {
+            let name = known.get(&variable).copied();
+            let is_unset = value.is_empty() && name.and_then(ClusterOption::find).is_none();
+            if is_unset || !variable.starts_with("HSTORE_") {
                 continue;
             }
-            if let Some(key) = known.get(&variable) {
-                layer.set(key, value, Origin::Environment(variable));
+            if let Some(name) = name {
+                let entry = RawSetting {
+                    value,
+                    origin: Origin::Environment(variable),
+                    line: None,
+                };
+                layer.0.insert(name, entry);
                 continue;
             }
             let similar = known

@@ -23,7 +23,7 @@ mod urls;
 
 pub(crate) use endpoint::Endpoint;
 pub(crate) use kept::Reuse;
-pub(crate) use keys::{KEYS, Kind, env_var_of};
+pub(crate) use keys::{KEYS, Kind};
 pub(crate) use layers::{Layer, Origin};
 pub(crate) use parse::Settings;
 pub(crate) use sources::Sources;

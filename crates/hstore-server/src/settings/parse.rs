@@ -1,5 +1,6 @@
 //! Parses and validates merged settings.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use hstore_etcd_snapshot::password::COST_MAX;
 use hstore_node::{KeepHistory, MemoryPlan, NodeConfig};
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_runtime::dynamic_settings;
+use hstore_runtime::dynamic_settings::options::{
+    AUDIT_PREFIXES, AUDIT_READ_PREFIXES, OFF, OPTIONS,
+};
 use hstore_telemetry::logging::{self, LogFile, LogFormat};
 use hstore_telemetry::otlp;
 use hstore_term::text::split_list;
@@ -86,6 +90,8 @@ pub(crate) struct Settings {
     pub(crate) log_level: String,
     /// `None` selects etcd's format.
     pub(crate) log_format: Option<LogFormat>,
+    /// The initial values of a new cluster's settings, by the names of those.
+    pub(crate) cluster_variables: BTreeMap<&'static str, String>,
 }
 
 impl Settings {
@@ -175,6 +181,7 @@ impl Settings {
             stop_timeout: parser.duration("stop-timeout", (100, 600_000)),
             log_level: parser.level(),
             log_format: parser.value("log-format", log_format),
+            cluster_variables: parser.cluster_variables(),
         };
         let mut problems = parser.problems;
         if problems.is_empty() {
@@ -234,6 +241,13 @@ impl Settings {
         if self.bootstrap_expect > Some(1) && self.seeds.is_empty() {
             let message = "bootstrap-expect needs seeds that name all of the expected nodes";
             problems.push(Problem::Conflict(message.to_owned()));
+        }
+        for name in [AUDIT_PREFIXES.name, AUDIT_READ_PREFIXES.name] {
+            let is_wanted = self.cluster_variables.get(name).is_some_and(|it| it != OFF);
+            if is_wanted && self.audit_log_bytes.is_none() {
+                let message = format!("{name} has no effect while audit-log-bytes is off");
+                problems.push(Problem::Conflict(message));
+            }
         }
         if self.bcrypt_cost.is_some() && !self.uses_bcrypt {
             let message = "bcrypt-cost has no effect unless password-hash is bcrypt";
@@ -309,6 +323,30 @@ impl LayerParser<'_> {
         parse: impl Fn(&str) -> Parsed<T>,
     ) -> T {
         self.optional(key, parse).unwrap_or_default()
+    }
+
+    fn cluster_variables(&mut self) -> BTreeMap<&'static str, String> {
+        let mut values = BTreeMap::new();
+        for option in OPTIONS {
+            let Some(entry) = self.layer.get(option.name) else {
+                continue;
+            };
+            // A failed substitution must not give an unencrypted backup, or none.
+            let parsed = if entry.value.trim().is_empty() {
+                Err("the variable is empty; give it a value, or remove it".to_owned())
+            } else {
+                option.parse(&entry.value)
+            };
+            match parsed {
+                Ok(value) => drop(values.insert(option.name, value)),
+                Err(expected) => self.problems.push(Problem::InvalidClusterValue {
+                    key: option.name,
+                    origin: entry.position(),
+                    expected,
+                }),
+            }
+        }
+        values
     }
 
     fn bytes(&mut self, key: &'static str, min: u64, max: u64) -> u64 {

@@ -250,12 +250,6 @@ fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
     });
     run("config set rollback-window 1s").failed(2, "upgrade finish");
     assert_contains(&run("config set rollback-window hold").ok(), "held open");
-    let mut check = sample.command(server_binary(), "config check");
-    let output = sample
-        .host
-        .world
-        .run(check.env("HSTORE_ROLLBACK_WINDOW", "hold"));
-    assert_contains(&output.stderr, "config set rollback-window");
 
     run("credentials app --dir app").ok();
     let as_app = "--cacert app/ca.pem --cert app/cert.pem --key app/key.pem";

@@ -28,7 +28,8 @@ use hyper::Response;
 use tonic::body::Body;
 
 use self::text::TextEncoder;
-use crate::stats::Limits;
+use crate::options::ApiConfig;
+use crate::stats::{Limits, missing_settings};
 use crate::web::response::ok_response;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -36,7 +37,7 @@ pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 pub(super) fn metrics(
     node: &Node,
     limits: &Limits,
-    security: &Security,
+    options: &ApiConfig,
     takeover: Option<Takeover>,
 ) -> Response<Body> {
     let mut text = TextEncoder::new();
@@ -71,10 +72,15 @@ pub(super) fn metrics(
     if let Some(status) = node.archive_status() {
         backup::write(&status, &mut text);
     }
+    text.gauge(
+        "hstore_settings_missing",
+        "Cluster settings that a restore has turned off, or that only a variable has.",
+        missing_settings::list(node, &options.cluster_variables).len(),
+    );
     scrub::write(node, &mut text);
     certificates::write_credentials(&node.auth(), &mut text);
     clock::write(node, &mut text);
-    finish(text, security, takeover)
+    finish(text, &options.security, takeover)
 }
 
 /// Returns the metrics of a member that takes over from etcd, and has no cluster yet.

@@ -237,6 +237,8 @@ impl Admission<'_> {
         let hosts = JoinHosts::new(cluster, self.security, self.settings).without(&own);
         record.joining = Some(hosts.all().to_vec());
         record.joining_peers = cluster.is_peer;
+        // Only a founder gives the cluster its settings.
+        record.initial_settings.clear();
         hosts
     }
 

@@ -80,6 +80,7 @@ pub(super) fn api_config(settings: &Settings, data: &Path) -> ApiConfig {
         token_idle_timeout: settings.token_idle_timeout,
         audit_log: settings.audit_log_bytes.map(|it| (data.join("audit"), it)),
         streams_max: settings.streams_max,
+        cluster_variables: settings.cluster_variables.keys().copied().collect(),
         cors: settings.cors.as_slice().into(),
         ..ApiConfig::default()
     }
