@@ -14,7 +14,7 @@ use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::options::RESTORED_FROM;
 use hstore_node::{Replay, ReplayError, encoded_proposals};
 use hstore_runtime::bootstrap::DataDirBuilder;
-use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
+use hstore_runtime::dynamic_settings::expected::stop_backup;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, command_error};
 
@@ -139,19 +139,18 @@ impl<'a> Restorer<'a> {
             let set = machine.set_root_password(password.clone());
             set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
         }
-        let former_backup = machine.options().get(BACKUP.name).filter(|it| *it != OFF);
+        let former_backup = stop_backup(&mut machine);
         let restored = Restored {
             former_cluster: former.cluster,
             revision: machine.revision(),
             keys: stats.keys,
             leases: machine.lease_count(),
-            former_backup: former_backup.map(str::to_owned),
+            former_backup,
             needs_tls: needs_tls(machine.auth()),
             written_us: written_us.or(stamp_ms.map(|ms| ms.saturating_mul(1000))),
             users: machine.auth().users().count() as u64,
             is_auth_enabled: machine.auth().is_enabled(),
         };
-        machine.clear_option(BACKUP.name);
         machine.set_initial_option(RESTORED_FROM, lineage::encode(&ancestors));
         machine.replace_token_key(TokenKey(rand::random()));
         let last = LogIndex(replay.next_index().0.saturating_sub(1).max(1));
