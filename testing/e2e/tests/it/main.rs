@@ -79,6 +79,7 @@ mod patroni;
 mod plaintext;
 mod point_in_time;
 mod power;
+mod protections;
 mod proxies;
 mod quota;
 mod ranges;
