@@ -5,8 +5,6 @@
 //! - The setting `a-b` has the flag `--a-b`, the variable `HSTORE_A_B` and the file key `a-b`.
 //! - A name is never reused with a different meaning.
 
-use hstore_runtime::dynamic_settings::env_var_of;
-
 /// The definition of a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Key {
@@ -295,10 +293,6 @@ impl Key {
 
     pub(crate) fn find(name: &str) -> Option<&'static Key> {
         KEYS.iter().find(|key| key.name == name)
-    }
-
-    pub(crate) fn env_var(&self) -> String {
-        env_var_of(self.name)
     }
 }
 
