@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use hstore_links::{LinkFault, Proxy, between};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::continuous_backup::await_current;
@@ -28,9 +28,9 @@ fn start_with(world: &World, name: &str, args: &str, variables: &[(&str, &str)])
     world.launch_with(name, command, args).ready()
 }
 
-fn setting(node: &Node, name: &str) -> String {
-    let value = node.cli(format!("config get {name}")).ok();
-    value.trim().to_owned()
+/// Returns the settings that are set for the cluster.
+fn settings(address: &str) -> Value {
+    parse_json(&http(address, "GET /cluster/config", "").1)["cluster"].take()
 }
 
 /// Asserts which settings `doctor` reports as missing, and that the node's metric counts them.
@@ -73,7 +73,7 @@ fn restored_cluster_lacks_its_backup_until_someone_decides() {
     restore(&world, "backup", "a");
     let mut first = world.start("a", "");
     assert_missing(&first, &[&location]);
-    assert!(!first.cli("config get").ok().contains("backup"));
+    assert_eq!(settings(&first.address()), json!({}));
     first.kill();
     first.restart();
     let joined = world.join("b", &first, "");
@@ -126,7 +126,7 @@ fn variables_protect_the_first_request_and_yield_to_later_changes() {
     let mut node = node.ready();
     for (variable, value) in variables {
         let name = variable["HSTORE_".len()..].to_lowercase().replace('_', "-");
-        assert_eq!(setting(&node, &name), value);
+        assert_eq!(settings(&address)[&name], value);
     }
     wait_for("the first read is audited", || {
         let files = files_under(&node.data.join("audit"));
@@ -144,9 +144,13 @@ fn variables_protect_the_first_request_and_yield_to_later_changes() {
     let node = start_with(&world, "n1", "start", &variables);
     let join = format!("join {}", node.address());
     let joined = start_with(&world, "n2", &join, &variables);
-    assert_eq!(setting(&joined, "scrub-interval"), "2h");
-    assert_eq!(setting(&joined, "backup"), "off");
-    assert!(!joined.cli("config get").ok().contains("unset"));
+    let expected = json!({
+        "audit-read-prefixes": "secret/",
+        "backup-recipients": RECIPIENT,
+        "leader-priority": "n1=5,n2=3",
+        "scrub-interval": "2h",
+    });
+    assert_eq!(settings(&joined.address()), expected);
     assert_missing(&joined, &[]);
 }
 
@@ -156,14 +160,14 @@ fn variable_that_an_existing_cluster_never_had_fails_doctor() {
     world.start("n1", "").stop();
     let recipients = [("HSTORE_BACKUP_RECIPIENTS", RECIPIENT)];
     let first = start_with(&world, "n1", "start", &recipients);
-    assert_eq!(setting(&first, "backup-recipients"), "off");
+    assert_eq!(settings(&first.address()), json!({}));
     assert_missing(&first, &["HSTORE_BACKUP_RECIPIENTS"]);
     first.cli("config unset backup-recipients").ok();
     assert_missing(&first, &[]);
 
     let join = format!("join {}", first.address());
     let joined = start_with(&world, "n2", &join, &[("HSTORE_AUDIT_PREFIXES", "*")]);
-    assert_eq!(setting(&joined, "audit-prefixes"), "off");
+    assert_eq!(settings(&joined.address()), json!({}));
     assert_missing(&joined, &["HSTORE_AUDIT_PREFIXES"]);
     first.cli("config set audit-prefixes a/").ok();
     assert_missing(&joined, &[]);
@@ -188,9 +192,29 @@ fn variables_complete_the_settings_of_a_restored_cluster() {
     ];
     let node = start_with(&world, "r", "start", &variables);
     assert_eq!(await_current(&node)["target"], after.as_str());
-    assert_eq!(setting(&node, "backup-recipients"), RECIPIENT);
-    assert_eq!(setting(&node, "scrub-interval"), "2h");
+    let expected = json!({"backup": after, "backup-recipients": RECIPIENT, "scrub-interval": "2h"});
+    assert_eq!(settings(&node.address()), expected);
     assert_missing(&node, &[]);
+}
+
+#[test]
+fn interrupted_founder_keeps_its_initial_settings() {
+    require!(probe("strace -V"));
+    let world = World::new();
+    // The process dies as it opens the log, when it has an identity but has committed nothing.
+    let mut command = world.command("strace", "-f -o /dev/null -einject=%file:signal=KILL -P");
+    command.arg(world.data("n1").join("wal"));
+    command.arg(server_binary());
+    command.env("HSTORE_BACKUP_RECIPIENTS", RECIPIENT);
+    world.launch_with("n1", command, "start").wait_exit();
+    assert!(world.data("n1").join("identity").exists());
+
+    let mut node = world.start("n1", "");
+    assert_eq!(settings(&node.address())["backup-recipients"], RECIPIENT);
+    node.cli("config unset backup-recipients").ok();
+    node.kill();
+    node.restart();
+    assert_eq!(settings(&node.address()), json!({}));
 }
 
 #[test]
@@ -203,9 +227,8 @@ fn variables_apply_to_a_formation_with_etcds_flags() {
     });
     for name in NAMES {
         put(&world, name, "k");
-        let address = world.addresses(name).client;
-        let value = world.cli(format!("-h {address} config get audit-read-prefixes"));
-        assert_eq!(value.ok().trim(), "secret/");
+        let address = world.addresses(name).client.to_string();
+        assert_eq!(settings(&address)["audit-read-prefixes"], "secret/");
     }
 }
 
@@ -253,7 +276,10 @@ fn no_route_returns_a_plaintext_snapshot_unasked() {
 
     let gateway = |header| http_with(&address, "POST /v3/maintenance/snapshot", &[header], "{}").1;
     assert_contains(&gateway("hstore-snapshot-format: hstore"), "hstore-cli");
-    assert_contains(&gateway("hstore-snapshot-plaintext: false"), "must be true");
+    assert_contains(
+        &gateway("hstore-snapshot-plaintext: false"),
+        "invalid request",
+    );
     assert_contains(&gateway("hstore-snapshot-plaintext: true"), "\"blob\"");
 
     for (query, expected) in [("", true), ("?encryption=off", false)] {
