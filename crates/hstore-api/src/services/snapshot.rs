@@ -126,7 +126,7 @@ pub(crate) async fn start(
     let wanted = Wanted::parse(request.metadata(), is_etcd_by_default)?;
     let catch_up = |wait: Duration| node.caught_up(call.deadline.min(Instant::now() + wait));
     if wanted.is_linearizable {
-        catch_up(TIMEOUT_DEFAULT).await.map_err(node_error)?;
+        catch_up(TIMEOUT_DEFAULT).await.map_err(not_current)?;
     } else {
         // `backup-recipients` may just have been set through another node. Without a quorum, a
         // snapshot is needed most, so the local state decides.
@@ -160,6 +160,17 @@ pub(crate) async fn start(
     }
     tokio::spawn(sender.run(backup, recipients));
     Ok(response)
+}
+
+/// Returns the error of a node that could not catch up.
+fn not_current(error: NodeError) -> Status {
+    if !matches!(error, NodeError::NoQuorum | NodeError::Timeout) {
+        return node_error(error);
+    }
+    let detail = "this node cannot confirm that it has every acknowledged write. Use another \
+                  member, or accept possibly stale data with consistency=serializable, or \
+                  --serializable in hstore-cli";
+    with_remedy(error.code(), status::text(error.code()), detail)
 }
 
 /// Returns the keys to encrypt the snapshot to, if any.
