@@ -116,7 +116,7 @@ fn variables_protect_the_first_request_and_yield_to_later_changes() {
         ("HSTORE_BACKUP_RECIPIENTS", RECIPIENT),
         ("HSTORE_AUDIT_READ_PREFIXES", "secret/"),
         ("HSTORE_LEADER_PRIORITY", "n1=5,n2=3"),
-        ("HSTORE_SCRUB_INTERVAL", "1h"),
+        ("HSTORE_SCRUB_INTERVAL", "30m"),
     ];
     let node = world.launch_with("n1", server_with(&world, &variables), "start");
     let address = world.addresses("n1").client.to_string();
@@ -138,7 +138,7 @@ fn variables_protect_the_first_request_and_yield_to_later_changes() {
     world.server("restore backup").failed(6, "--identity");
     assert_missing(&node, &[]);
 
-    node.cli("config set scrub-interval 2h").ok();
+    node.cli("config set scrub-interval 45m").ok();
     node.cli("config unset backup").ok();
     node.kill();
     let node = start_with(&world, "n1", "start", &variables);
@@ -148,7 +148,7 @@ fn variables_protect_the_first_request_and_yield_to_later_changes() {
         "audit-read-prefixes": "secret/",
         "backup-recipients": RECIPIENT,
         "leader-priority": "n1=5,n2=3",
-        "scrub-interval": "2h",
+        "scrub-interval": "45m",
     });
     assert_eq!(settings(&joined.address()), expected);
     assert_missing(&joined, &[]);
@@ -179,7 +179,7 @@ fn variables_complete_the_settings_of_a_restored_cluster() {
     let [before, after] = ["before", "after"].map(|name| world.path(name).display().to_string());
     let mut old = world.start("old", "");
     old.cli(format!("config set backup {before}")).ok();
-    old.cli("config set scrub-interval 2h").ok();
+    old.cli("config set scrub-interval 45m").ok();
     old.cli("config set backup-recipients off").ok();
     old.cli("snapshot save saved").ok();
     old.stop();
@@ -188,22 +188,23 @@ fn variables_complete_the_settings_of_a_restored_cluster() {
     let variables = [
         ("HSTORE_BACKUP", after.as_str()),
         ("HSTORE_BACKUP_RECIPIENTS", RECIPIENT),
-        ("HSTORE_SCRUB_INTERVAL", "1h"),
+        ("HSTORE_SCRUB_INTERVAL", "30m"),
     ];
     let node = start_with(&world, "r", "start", &variables);
     assert_eq!(await_current(&node)["target"], after.as_str());
-    let expected = json!({"backup": after, "backup-recipients": RECIPIENT, "scrub-interval": "2h"});
+    let expected =
+        json!({"backup": after, "backup-recipients": RECIPIENT, "scrub-interval": "45m"});
     assert_eq!(settings(&node.address()), expected);
     assert_missing(&node, &[]);
 }
 
 #[test]
 fn interrupted_founder_keeps_its_initial_settings() {
-    require!(probe("strace -V"));
+    require!(probe(STRACE));
     let world = World::new();
-    // The process dies as it opens the log, when it has an identity but has committed nothing.
-    let mut command = world.command("strace", "-f -o /dev/null -einject=%file:signal=KILL -P");
-    command.arg(world.data("n1").join("wal"));
+    // The process dies as it creates the store, when it has an identity but has committed nothing.
+    let mut command = world.command("strace", "-f -o /dev/null -einject=/^mkdir:signal=KILL -P");
+    command.arg(world.data("n1").join("store"));
     command.arg(server_binary());
     command.env("HSTORE_BACKUP_RECIPIENTS", RECIPIENT);
     world.launch_with("n1", command, "start").wait_exit();
@@ -324,8 +325,9 @@ fn cut_off_node_gives_its_older_snapshot_only_on_request() {
     assert_ne!(refused.code, 0);
     refused.stderr_has("--serializable");
     assert!(!world.path("stale").exists());
-    let (status, _problem) = http(&address, "POST /cluster/snapshot?timeout_ms=2000", "");
+    let (status, problem) = http(&address, "POST /cluster/snapshot?timeout_ms=2000", "");
     assert!(status >= 500, "{status}");
+    assert_contains(&problem, "consistency=serializable");
 
     let saved = stale.cli("--json snapshot save stale --serializable");
     assert_eq!(saved.json()["revision"], old);
