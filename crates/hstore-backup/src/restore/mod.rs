@@ -1,4 +1,4 @@
-//! Reads archives and snapshot files: lists, verifies, restores and prunes them.
+//! Reads archives and snapshot files: lists, verifies, exports, restores and prunes them.
 //!
 //! The functions block between their awaits, so they must not run on a runtime's worker thread.
 //!
@@ -6,8 +6,10 @@
 //! - Only `prune` modifies the source.
 //! - An error names the file or object that caused it.
 
+mod bump;
 mod chain;
 mod conflict;
+mod keys;
 mod plan;
 mod point;
 mod prune;
@@ -18,9 +20,13 @@ mod replay;
 pub(crate) mod tests;
 mod time;
 pub mod timestamp;
+mod users;
 mod verify;
 
+pub use self::bump::{Newest, bump_error};
+pub use self::keys::KeysAt;
 pub use self::plan::{Plan, RestorePoint};
 pub use self::reader::{Archive, SnapshotFile};
 pub use self::replay::{Restored, Restorer};
+pub use self::users::UserChoice;
 pub use self::verify::verify;
