@@ -165,7 +165,7 @@ impl SettingsService {
     /// Release 0.5.0 lists the record of an unset as a setting, and then refuses to replace the
     /// settings as a whole. While it can still run, only a variable is reason enough for that.
     fn records_unset(&self, name: &str) -> bool {
-        self.node.cluster_version() >= ClusterVersion::SUPPORTED
+        self.node.cluster_version() >= ClusterVersion::REVISION_GAPS
             || self.cluster_variables.contains(&name)
     }
 
