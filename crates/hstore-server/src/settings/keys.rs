@@ -294,15 +294,6 @@ impl Key {
     pub(crate) fn find(name: &str) -> Option<&'static Key> {
         KEYS.iter().find(|key| key.name == name)
     }
-
-    pub(crate) fn env_var(&self) -> String {
-        env_var_of(self.name)
-    }
-}
-
-/// Returns the name of the environment variable for a setting.
-pub(crate) fn env_var_of(setting: &str) -> String {
-    format!("HSTORE_{}", setting.replace('-', "_").to_uppercase())
 }
 
 #[cfg(test)]
