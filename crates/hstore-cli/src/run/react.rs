@@ -53,6 +53,7 @@ struct Reactor<'a> {
     remaining: u64,
     /// The keys before the revision `next`, unless they are too many or were not available.
     known: Option<Known>,
+    /// The first revision that has not been delivered, or 0 until the start has chosen it.
     next: Revision,
     /// Whether the changes from `next` on are not available.
     has_gap: bool,
@@ -100,7 +101,7 @@ impl Program for Reactor<'_> {
     async fn follow(&mut self, link: &mut Link<'_>) -> Result<(), Failure> {
         if link.relation == Relation::Unrelated {
             return Err(link.refusal("so its keys are ignored; to follow it, restart the watch"));
-        } else if !link.has_started() {
+        } else if self.next == Revision(0) {
             self.start(link).await?;
         }
         self.has_gap |= link.relation != Relation::Same;
@@ -184,6 +185,8 @@ impl Reactor<'_> {
             Ok((next, known))
         };
         (self.next, self.known) = self.signals.interrupt("", listing).await?;
+        // Creating the watch may still fail, and the next attempt must continue from here.
+        link.remember();
         watch::announce(self.context, self.next);
         Ok(())
     }

@@ -1,8 +1,12 @@
 //! `export --watch`, `register` and `watch -- COMMAND` meet each event in the life of a cluster, as a
 //! restricted user. One instance of each keeps running, and another is restarted during the event.
 
-use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io, thread};
 
 use crate::configuration::undo;
 use crate::harness::*;
@@ -392,6 +396,7 @@ fn watch_that_has_had_no_change_notices_a_rollback_which_passes_its_revision() {
     node.put("app/a", "1");
     let mut command = node.cli_command("watch app/ --prefix -- echo ran");
     let mut watch = world.spawn("watch", &mut command);
+    // The client has listed the keys by then, but may not have received the watch's confirmation.
     wait_for("the watch has started", || {
         metric(&node, "etcd_debugging_mvcc_watcher_total") == 1
     });
@@ -406,4 +411,58 @@ fn watch_that_has_had_no_change_notices_a_rollback_which_passes_its_revision() {
     watch.set_paused(false).unwrap();
     watch.await_output("has lost its data");
     assert!(!watch.output().contains("ran"));
+}
+
+/// Relays connections to `backend`. Once that has a watcher, the relay drops the responses and sets
+/// `has_dropped`, until `is_repaired`.
+fn relay_losing_the_watch(backend: &str, flags: &Arc<[AtomicBool; 2]>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (backend, flags) = (backend.to_owned(), flags.clone());
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut server = TcpStream::connect(&backend).unwrap();
+            let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            let (backend, flags) = (backend.clone(), flags.clone());
+            thread::spawn(move || {
+                let [has_dropped, is_repaired] = &*flags;
+                let mut buffer = [0; 4096];
+                while let Ok(len @ 1..) = server.read(&mut buffer) {
+                    if !is_repaired.load(Ordering::SeqCst) {
+                        let (_, metrics) = http(&backend, "GET /metrics", "");
+                        let has_watcher = !metrics.contains("mvcc_watcher_total 0");
+                        if has_dropped.fetch_or(has_watcher, Ordering::SeqCst) || has_watcher {
+                            break;
+                        }
+                    }
+                    if client.write_all(&buffer[..len]).is_err() {
+                        break;
+                    }
+                }
+                let _closed = [client, server].map(|it| it.shutdown(Shutdown::Both));
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn watch_whose_creation_fails_misses_no_change() {
+    let world = World::new();
+    // The client must not discover a way around the relay.
+    let _node = world.start("n1", &format!("--advertise-client {}", closed_address()));
+    let backend = world.addresses("n1").client.to_string();
+    let flags = Arc::<[AtomicBool; 2]>::default();
+    let relay = relay_losing_the_watch(&backend, &flags);
+    let line = format!("-h {relay} --timeout 2s watch app/ --prefix -- echo ran");
+    let mut watch = world.spawn("watch", &mut world.command(cli_binary(), line));
+    let [has_dropped, is_repaired] = &*flags;
+    wait_for("the confirmation is lost", || {
+        has_dropped.load(Ordering::SeqCst)
+    });
+    world.cli(format!("-h {backend} set app/missed 1")).ok();
+    watch.await_output("retrying");
+    is_repaired.store(true, Ordering::SeqCst);
+    watch.await_output("app/missed");
 }

@@ -147,6 +147,12 @@ impl<'a> Link<'a> {
         }
     }
 
+    /// Makes later connections compare their cluster with the responding one. Unlike [`Link::accept`],
+    /// this still lets a mistake in the command line end the program.
+    pub(super) fn remember(&mut self) {
+        self.accepted = Some(self.found.clone());
+    }
+
     /// Declares that the host reflects the responding cluster at `revision`.
     pub(super) fn accept(&mut self, revision: Revision) {
         self.found.advance(revision);
