@@ -1,8 +1,9 @@
 //! Finds the positions that a time can refer to.
 //!
 //! After a step, nothing shows which of the two clocks was right. The times of an earlier period
-//! are therefore read in both ways: as recorded, and corrected by all steps since. A time selects a
-//! position only if every reading leads to it.
+//! are therefore read in both ways: as recorded, and corrected by all steps since. A restart may
+//! have undone a recent step unseen, which adds a reading for the periods between the two. A time
+//! selects a position only if every reading leads to it.
 
 use std::ops::RangeInclusive;
 
@@ -46,8 +47,26 @@ struct Span {
     end_ms: u64,
     /// The sum of all later steps, or `None` if the times are not usable.
     correction_ms: Option<i64>,
+    /// The further step that a later restart may hide.
+    hidden: Bounds,
     /// Whether the clock was set back at the end, so that the times may have occurred twice.
     is_repeated: bool,
+}
+
+/// The limits of a step whose size is unknown. They include 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Bounds {
+    min_ms: i64,
+    max_ms: i64,
+}
+
+impl Bounds {
+    fn plus(self, other: Bounds) -> Bounds {
+        Bounds {
+            min_ms: self.min_ms.saturating_add(other.min_ms),
+            max_ms: self.max_ms.saturating_add(other.max_ms),
+        }
+    }
 }
 
 /// The step at the start of a period.
@@ -102,16 +121,11 @@ impl ClockHistory {
         let (mut reached, mut possible) = (before, *positions.end());
         let mut repeats = Vec::new();
         for span in self.spans(&positions, time_of)? {
-            let Some(correction_ms) = span.correction_ms else {
+            let Some(corrections) = span.corrections() else {
                 continue;
             };
-            // The steps are measured only to within the tolerance.
-            let margin_ms = correction_ms.signum() * STEP_MIN_MS.cast_signed();
-            let corrected_ms = query
-                .time_ms
-                .saturating_sub_signed(correction_ms.saturating_add(margin_ms));
-            let earlier_ms = corrected_ms.min(query.time_ms);
-            let later_ms = corrected_ms.max(query.time_ms);
+            let earlier_ms = query.time_ms.saturating_sub_signed(corrections.max_ms);
+            let later_ms = query.time_ms.saturating_sub_signed(corrections.min_ms);
             if earlier_ms >= span.start_ms {
                 reached = reached.max(span.last_by(earlier_ms, time_of)?);
             }
@@ -153,10 +167,12 @@ impl ClockHistory {
     ) -> Result<Vec<Doubt>, E> {
         let mut doubts: Vec<Doubt> = Vec::new();
         for span in self.spans(positions, time_of)? {
-            if span.correction_ms == Some(0) || span.after == span.last {
+            if span.corrections() == Some(Bounds::default()) || span.after == span.last {
                 continue;
             }
-            let (ahead_ms, mut first) = (span.correction_ms.map(i64::wrapping_neg), span.after + 1);
+            let is_exact = span.hidden == Bounds::default();
+            let correction_ms = span.correction_ms.filter(|_| is_exact);
+            let (ahead_ms, mut first) = (correction_ms.map(i64::wrapping_neg), span.after + 1);
             let is_continued =
                 |it: &mut Doubt| it.ahead_ms == ahead_ms && *it.positions.end() == span.after;
             if let Some(previous) = doubts.pop_if(is_continued) {
@@ -179,20 +195,12 @@ impl ClockHistory {
     ) -> Result<Vec<Span>, E> {
         let limit = |position: i64| position.clamp(positions.start() - 1, *positions.end());
         let steps = steps(&self.periods);
+        let mut hidden = hidden_steps(&self.periods, &steps);
         let mut spans = Vec::with_capacity(self.periods.len() + 2);
         let (mut next, mut sum_ms) = (None::<(Period, Step)>, 0_i64);
-        // The downtime that follows the current period and any recent steps after it.
-        let mut downtime = None::<Period>;
         let periods = self.periods.iter().copied().zip(steps).map(Some);
         for current in periods.rev().chain([None]) {
-            let mut is_uncertain = current.is_some_and(|it| it.0.is_uncertain);
-            if let Some((period, step)) = current.filter(|it| it.0.has_own_clock()) {
-                downtime = downtime.filter(|it| may_be_undone(period, step, *it));
-                is_uncertain |= downtime.is_some();
-                if period.is_downtime() && period.jump_ms > 0 {
-                    downtime = Some(period);
-                }
-            }
+            let is_uncertain = current.is_some_and(|it| it.0.is_uncertain);
             let is_step = sum_ms.unsigned_abs() > STEP_MIN_MS;
             spans.push(Span {
                 after: limit(current.map_or(i64::MIN, |it| it.0.after)),
@@ -200,6 +208,7 @@ impl ClockHistory {
                 start_ms: current.map_or(0, |it| it.0.start_ms()),
                 end_ms: next.map_or(u64::MAX, |it| it.0.expected_ms),
                 correction_ms: (!is_uncertain).then_some(if is_step { sum_ms } else { 0 }),
+                hidden: hidden.pop().unwrap_or_default(),
                 is_repeated: next.is_some_and(|it| it.1.ms < 0),
             });
             sum_ms = sum_ms.saturating_add(current.map_or(0, |it| it.1.ms));
@@ -242,6 +251,17 @@ impl ClockHistory {
 }
 
 impl Span {
+    /// Returns the limits of what its readings add to the recorded times, if those are usable.
+    fn corrections(&self) -> Option<Bounds> {
+        let correction_ms = self.correction_ms?;
+        // The steps are measured only to within the tolerance.
+        let with_margin = |ms: i64| ms.saturating_add(ms.signum() * STEP_MIN_MS.cast_signed());
+        Some(Bounds {
+            min_ms: with_margin(correction_ms.saturating_add(self.hidden.min_ms).min(0)),
+            max_ms: with_margin(correction_ms.saturating_add(self.hidden.max_ms).max(0)),
+        })
+    }
+
     /// Returns the last position with a time up to `time_ms`, or else the one before the span.
     fn last_by<E>(
         &self,
@@ -303,9 +323,51 @@ fn cancel_out(first: Period, second: Period) -> bool {
         && second.cause() != Cause::Start
 }
 
-/// Returns whether the downtime before `next` may hide the reversal of the recent `step`.
-fn may_be_undone(period: Period, step: Step, next: Period) -> bool {
-    let is_recent = next.expected_ms.saturating_sub(period.start_ms()) < SETTLED_AFTER_MS;
-    let has_room = next.jump_ms.saturating_add(step.ms) >= -STEP_MIN_MS.cast_signed();
-    step.ms != 0 && !step.is_undone && is_recent && has_room
+/// Returns, for each period, the step that later restarts may hide. A restart may return to the clock
+/// from before any recent step since the previous downtime, which affects the periods from that step on.
+fn hidden_steps(periods: &[Period], steps: &[Step]) -> Vec<Bounds> {
+    let mut hidden = vec![Bounds::default(); periods.len()];
+    let mut since = 0;
+    for (end, restart) in periods.iter().copied().enumerate() {
+        if restart.cause() != Cause::Gap || restart.jump_ms == 0 {
+            continue;
+        }
+        let (first, reversal) = reversal(&periods[since..end], &steps[since..end], restart);
+        for bounds in &mut hidden[since + first..end] {
+            *bounds = bounds.plus(reversal);
+        }
+        if restart.is_downtime() {
+            since = end;
+        }
+    }
+    hidden
+}
+
+/// Returns the first of the `steps` that `restart` may have undone, and the step that this took.
+fn reversal(periods: &[Period], steps: &[Step], restart: Period) -> (usize, Bounds) {
+    let (mut first, mut bounds) = (periods.len(), Bounds::default());
+    let (mut undoing_ms, mut lasted_ms) = (0_i64, 0_u64);
+    let mut end_ms = restart.expected_ms;
+    for (index, (period, step)) in periods.iter().zip(steps).enumerate().rev() {
+        lasted_ms = lasted_ms.saturating_add(end_ms.saturating_sub(period.start_ms()));
+        end_ms = period.expected_ms;
+        if lasted_ms >= SETTLED_AFTER_MS {
+            break;
+        } else if step.ms == 0 || step.is_undone {
+            continue;
+        }
+        undoing_ms = undoing_ms.saturating_sub(step.ms);
+        let downtime_ms = restart.jump_ms.saturating_sub(undoing_ms);
+        if downtime_ms < -STEP_MIN_MS.cast_signed() {
+            continue;
+        }
+        first = index;
+        bounds.min_ms = bounds.min_ms.min(undoing_ms);
+        bounds.max_ms = bounds.max_ms.max(undoing_ms);
+        if period.cause() == Cause::Gap {
+            // Downtime has concealed a part of this step, so only the later jump limits its size.
+            bounds.max_ms = bounds.max_ms.max(restart.jump_ms);
+        }
+    }
+    (first, bounds)
 }

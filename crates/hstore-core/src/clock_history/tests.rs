@@ -175,7 +175,7 @@ fn time_that_the_clock_showed_twice_is_ambiguous_unless_it_is_an_age() {
 
 #[test]
 fn restart_may_have_undone_a_recent_step() {
-    for (lasted_s, expected) in [(10, [1, 3]), (2000, [2, 2])] {
+    for (lasted_s, expected) in [(10, [2, 3]), (2000, [2, 2])] {
         let mut log = Log::new();
         log.step_to(-60);
         log.write(lasted_s);
@@ -183,6 +183,79 @@ fn restart_may_have_undone_a_recent_step() {
         log.restart(600, 0);
         log.write(10);
         assert_eq!(log.at(lasted_s * 3 / 2), expected);
+    }
+}
+
+#[test]
+fn small_step_before_a_restart_affects_only_times_near_writes() {
+    for skew_s in [2, -2] {
+        let mut log = Log::new();
+        log.run(10);
+        log.step_to(skew_s);
+        for _ in 0..3 {
+            log.write(20);
+        }
+        log.run(20);
+        log.restart(30, skew_s);
+        log.write(10);
+        let found = [20, 40, 60, 80, 100].map(|it| log.at(it));
+        assert_eq!(found, [[1; 2], [2; 2], [3; 2], [4; 2], [4; 2]], "{skew_s}");
+        assert_eq!(log.at((50 + skew_s / 2) as u64), [2, 3], "{skew_s}");
+        assert_eq!(log.doubts().last(), Some(&(2..=4, None)));
+    }
+}
+
+/// Asserts that the candidates of each time include the position that was current then.
+fn assert_no_wrong_selection(log: &Log, written_s: &[u64], case: &str) {
+    for true_s in 0..log.true_ms / 1000 {
+        let current = written_s.partition_point(|it| *it <= true_s) as i64;
+        for is_age in [false, true] {
+            let [first, last] = log.select(true_s, is_age);
+            let is_included = (first..=last).contains(&current);
+            assert!(is_included, "{case}: {first} to {last} at {true_s} s");
+        }
+    }
+}
+
+#[test]
+fn restart_that_undoes_a_step_never_makes_a_time_select_a_wrong_position() {
+    type Fault = fn(&mut Log, i64);
+    let faults: [(&str, Fault); 4] = [
+        ("one step", Log::step_to),
+        ("two steps", |log, skew_s| {
+            log.step_to(2 * skew_s);
+            log.run(5);
+            log.step_to(skew_s);
+        }),
+        ("a step, and a loss of the agreement", |log, skew_s| {
+            log.step_to(skew_s);
+            log.entry(TimeStatus::Uncertain);
+            log.entry(TimeStatus::Agreed);
+        }),
+        ("a step back during a restart", |log, skew_s| {
+            log.restart(20, -20 - skew_s.abs());
+        }),
+    ];
+    for (name, fault) in faults {
+        for skew_s in [3, -3, 60, -60, 7200, -7200] {
+            for downtime_s in [5, 20, 600] {
+                let (mut log, mut written_s) = (Log::new(), vec![0]);
+                let mut write = |log: &mut Log| {
+                    for after_s in [7, 30, 100] {
+                        log.write(after_s);
+                        written_s.push(log.true_ms / 1000);
+                    }
+                    log.run(10);
+                };
+                write(&mut log);
+                fault(&mut log, skew_s);
+                write(&mut log);
+                log.restart(downtime_s, 0);
+                write(&mut log);
+                let case = format!("{name} of {skew_s} s, down for {downtime_s} s");
+                assert_no_wrong_selection(&log, &written_s, &case);
+            }
+        }
     }
 }
 
