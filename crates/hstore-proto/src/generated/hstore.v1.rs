@@ -4454,6 +4454,8 @@ pub struct Stamp {
     pub user: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub lease_ended: bool,
+    #[prost(bool, tag = "4")]
+    pub time_doubtful: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindRevisionRequest {
