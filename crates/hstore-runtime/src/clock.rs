@@ -17,4 +17,8 @@ impl WallClock for SystemClock {
     fn since_boot(&self) -> Option<Duration> {
         Some(clock::since_boot())
     }
+
+    fn boot_id(&self) -> Option<String> {
+        crate::platform::boot_id()
+    }
 }

@@ -6,6 +6,7 @@
 //! Invariant: neither consensus nor leases depend on this module.
 
 mod agreement;
+mod anchor;
 mod reading;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use hstore_core::stamp::TimeStatus;
 use tokio::time::Instant;
 
 use self::agreement::{Offset, agree};
+pub(crate) use self::anchor::Anchor;
 pub(crate) use self::reading::ClockReading;
 pub use self::reading::add_clock_to_note;
 use crate::env::WallClock;
@@ -93,6 +95,8 @@ struct State {
     doubtful_until_ms: u64,
     /// When the voters last disagreed. This node's own clock may have been the wrong one.
     disputed_at_us: Option<i64>,
+    /// The anchor of the previous process, until the log shows any step since then.
+    resumed: Option<Anchor>,
 }
 
 /// A node's view of the cluster's time. Times in microseconds are on the steady clock, and offsets

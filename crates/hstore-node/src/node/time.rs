@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::clock_history::{ClockHistory, Doubt, STEP_MIN_MS, TimeQuery, tolerance_ms};
+use hstore_core::clock_history::{
+    ClockHistory, Doubt, LogEnd, STEP_MIN_MS, TimeQuery, tolerance_ms,
+};
 use hstore_core::id::{LeaseTime, NodeId, Revision};
 use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_storage::store::{Selection, Store, StoreFault, TimeRefusal};
@@ -107,16 +109,29 @@ impl Node {
 
     /// Returns the history up to `now`, which includes a step that is not logged yet.
     fn clock_history(&self, now: ClusterTime) -> ClockHistory {
+        let (clock, store) = (self.shared.consensus.cluster_clock(), self.shared.store());
+        let former_ms = clock.former_time_ms(store);
         let status = if !now.is_known {
             TimeStatus::Uncertain
-        } else if self.shared.consensus.cluster_clock().has_stepped() {
+        } else if clock.has_stepped() || former_ms.is_some() {
             TimeStatus::Stepped
         } else {
             TimeStatus::Agreed
         };
         let (ms, status) = (now.now_ms(), Some(status));
-        let store = self.shared.store();
-        store.clock_history_until(WallTime { ms, status }, self.running_time())
+        let (time, lease) = (WallTime { ms, status }, self.running_time());
+        let Some(ms) = former_ms else {
+            return store.clock_history_until(time, lease);
+        };
+        let status = Some(TimeStatus::Agreed);
+        let mut history = store.clock_history_until(WallTime { ms, status }, lease);
+        let end = LogEnd {
+            position: store.revision().0,
+            compacted: store.compacted().0,
+            time_ms: ms,
+        };
+        history.record(time, lease, end);
+        history
     }
 }
 

@@ -283,6 +283,15 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
+        if let Some(ms) = self.cluster_clock.stamp_former_time(&self.store) {
+            // This entry separates the downtime from the step, which the next one records.
+            let status = Some(TimeStatus::Agreed);
+            let time = Some(WallTime { ms, status });
+            let payload = codec::encode_batch(self.clock.stamp(), time, Vec::new());
+            if self.raft.write(payload).with_leader(leader).await.is_err() {
+                return Err(ProposeError::NotProposed);
+            }
+        }
         let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time(), proposals);
         payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();

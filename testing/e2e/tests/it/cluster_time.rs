@@ -4,19 +4,19 @@ use std::path::Path;
 
 use hstore_harness::clock::compile_shim;
 
-use crate::clock::{shift, shifted};
+use crate::clock::{forget_boot, shift, shifted};
 use crate::harness::*;
 use crate::point_in_time::{await_archived, enable_backup, now_us, restore, to_time};
 
 const YEAR_S: i64 = 365 * 86_400;
 
-fn launch(world: &World, library: &Path, name: &str, shift_s: i64, args: &str) -> Node {
+pub(crate) fn launch(world: &World, library: &Path, name: &str, shift_s: i64, args: &str) -> Node {
     let command = shifted(world, library, world.command(server_binary(), ""), shift_s);
     world.launch_with(name, command, args).ready()
 }
 
 /// Writes a value, and returns a true time at which it was current.
-fn put(node: &Node, value: &'static str) -> u64 {
+pub(crate) fn put(node: &Node, value: &'static str) -> u64 {
     node.put("k", value);
     // A node with a wrong clock knows the cluster's time only to within a round trip.
     let time_us = now_us() + 200_000;
@@ -24,7 +24,7 @@ fn put(node: &Node, value: &'static str) -> u64 {
     time_us
 }
 
-fn get_at(node: &Node, time_us: u64) -> CommandOutput {
+pub(crate) fn get_at(node: &Node, time_us: u64) -> CommandOutput {
     node.cli(format!(
         "get k --rev @{}.{:06}",
         time_us / 1_000_000,
@@ -36,7 +36,7 @@ fn await_finding(node: &Node, text: &str) {
     wait_for(text, || node.cli("doctor").stdout.contains(text));
 }
 
-fn await_cluster_time(world: &World, node: &Node) {
+pub(crate) fn await_cluster_time(world: &World, node: &Node) {
     wait_for("the newest cluster version", || {
         let status = world.server(format!("-h {} upgrade status --json", node.address()));
         status.code == 0 && status.json()["cluster_version"] == 6
@@ -116,6 +116,7 @@ fn step_during_downtime_compacts_nothing() {
     node.put("k", "old");
     node.put("k", "new");
     node.stop();
+    forget_boot(&node.data);
     let node = launch(&world, &library, "n1", 7200, "start");
     node.cli(&["compact", "1h ago"]).failed(1, "running time");
     assert_eq!(node.cli("get k --rev 2").ok(), "old\n");

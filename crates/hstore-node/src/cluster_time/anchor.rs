@@ -1,0 +1,90 @@
+//! Notices a step of the clocks while the whole cluster was stopped (ADR 0041).
+//!
+//! The steady clock keeps running until the host reboots. A node therefore saves how the cluster's
+//! time relates to it, and compares that at its next start. If it then leads, it logs one entry by
+//! the former clock, which records the downtime, and the next entry records the step.
+
+use hstore_core::clock_history::STEP_MIN_MS;
+use hstore_storage::store::Store;
+
+use super::ClusterClock;
+
+/// The contents of the file `store/clock`.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Anchor {
+    #[prost(string, tag = "1")]
+    boot_id: String,
+    /// The cluster's time minus the steady clock.
+    #[prost(sint64, tag = "2")]
+    clock_offset_us: i64,
+    /// The log's time minus its lease time. Once that changes, the log has moved past the anchor.
+    #[prost(sint64, tag = "3")]
+    log_offset_ms: i64,
+}
+
+impl Anchor {
+    pub(crate) const FILE: &str = "store/clock";
+
+    /// Returns whether `other` differs enough to be saved instead.
+    pub(crate) fn is_outdated_by(&self, other: &Anchor) -> bool {
+        let clock_ms = self.clock_offset_us.abs_diff(other.clock_offset_us) / 1000;
+        let log_ms = self.log_offset_ms.abs_diff(other.log_offset_ms);
+        clock_ms.max(log_ms) > STEP_MIN_MS / 2
+    }
+}
+
+impl ClusterClock {
+    /// Continues from the anchor of an earlier process, unless the host has rebooted since.
+    pub(crate) fn resume(&self, anchor: Anchor, boot_id: &str) {
+        self.state.lock().resumed = (anchor.boot_id == boot_id).then_some(anchor);
+    }
+
+    /// Returns the current anchor, unless the time is not agreed or the log lacks a step.
+    pub(crate) fn anchor(&self, store: &Store, boot_id: &str) -> Option<Anchor> {
+        if self.former_time_ms(store).is_some() {
+            return None;
+        }
+        let log_offset_ms = store.time_offset_ms()?;
+        let mut state = self.state.lock();
+        let time = state.update(self.node, self.local());
+        if !time.is_agreed || state.has_stepped || state.resumed.is_some() {
+            return None;
+        }
+        Some(Anchor {
+            boot_id: boot_id.to_owned(),
+            clock_offset_us: state.agreement?.offset_us,
+            log_offset_ms,
+        })
+    }
+
+    /// Returns the time by the clock from before the stop, if that has stepped and no leader has
+    /// logged the downtime yet.
+    pub(crate) fn former_time_ms(&self, store: &Store) -> Option<u64> {
+        // Every proposal passes here, and must not wait for the store.
+        self.state.lock().resumed.as_ref()?;
+        let log_offset_ms = store.time_offset_ms();
+        let (mut state, local) = (self.state.lock(), self.local());
+        if !state.update(self.node, local).is_agreed {
+            return None;
+        }
+        let (anchor, agreement) = state.resumed.as_ref().zip(state.agreement)?;
+        let former_us = anchor.clock_offset_us;
+        let has_stepped = former_us.abs_diff(agreement.offset_us) / 1000 > STEP_MIN_MS;
+        let is_unlogged =
+            log_offset_ms.is_some_and(|it| it.abs_diff(anchor.log_offset_ms) <= STEP_MIN_MS);
+        if !has_stepped || !is_unlogged {
+            state.resumed = None;
+            return None;
+        }
+        Some(local.time(former_us).as_millis() as u64)
+    }
+
+    /// Like [`ClusterClock::former_time_ms`], for an entry. The stamp after it shows the step.
+    pub(crate) fn stamp_former_time(&self, store: &Store) -> Option<u64> {
+        let time_ms = self.former_time_ms(store)?;
+        let mut state = self.state.lock();
+        state.resumed.take()?;
+        state.has_stepped = true;
+        Some(time_ms)
+    }
+}
