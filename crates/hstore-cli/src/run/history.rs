@@ -5,13 +5,12 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use hstore_client::v1::KeyChange;
+use hstore_client::v1::{KeyChange, Stamp};
 use hstore_client::{Change, Error, ErrorCode, KeyRange, Read, Revision};
-use hstore_core::stamp::Stamp;
 
 use super::kv::not_found;
 use super::plan::{differences, stored, suggest_prefix};
-use super::{Context, output, past};
+use super::{Context, compacted, output, past};
 use crate::args::{Diff, History};
 use crate::failure::Failure;
 use crate::render;
@@ -23,11 +22,17 @@ const SPAN_GROWTH: i64 = 32;
 const HELD_BYTES_MAX: usize = 64 << 20;
 
 pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure> {
-    let (client, keys) = (
-        &context.client,
-        context.input.range(&args.key, args.prefix)?,
-    );
+    let keys = context.input.range(&args.key, args.prefix)?;
     suggest_prefix(context, &keys);
+    if let Err(failure) = print_differences(context, args, &keys).await {
+        let sides = [args.from].into_iter().chain(args.to);
+        return Err(compacted::explain_diff(context, &keys, sides, failure).await);
+    }
+    Ok(Data::Nothing)
+}
+
+async fn print_differences(context: &Context, args: &Diff, keys: &KeyRange) -> Result<(), Failure> {
+    let client = &context.client;
     let to = match args.to {
         Some(to) => past::revision(context, to).await?,
         None => {
@@ -38,7 +43,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
         }
     };
     let revisions = [past::revision(context, args.from).await?, to];
-    let [old, new] = revisions.map(|revision| stored(client, &keys, revision));
+    let [old, new] = revisions.map(|revision| stored(client, keys, revision));
     let mut differences = differences(old, new);
     let labels = revisions.map(|it| format!("rev {it}"));
     while let Some(difference) = differences.try_next().await? {
@@ -46,7 +51,7 @@ pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure
         render::diff(&mut out, context.view, &difference, &labels)?;
         out.flush()?;
     }
-    Ok(Data::Nothing)
+    Ok(())
 }
 
 pub(super) async fn history(context: &Context, args: &History) -> Result<Data, Failure> {
@@ -68,7 +73,7 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
     // The server may return fewer records than requested.
     loop {
         let Some(oldest) = history.records.last() else {
-            return Err(not_found(context, &key));
+            return Err(no_records(context, &key, history.compacted));
         };
         let (oldest, remaining) = (
             oldest.mod_revision,
@@ -88,6 +93,18 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
         history.more = next.more && !next.records.is_empty();
         history.records.extend(next.records);
     }
+}
+
+fn no_records(context: &Context, key: &[u8], compacted: Revision) -> Failure {
+    let failure = not_found(context, key);
+    if compacted <= Revision::EMPTY {
+        return failure;
+    }
+    let message = format!(
+        "{failure}; the history before rev {compacted} has been compacted, so only a backup can have \
+         earlier values"
+    );
+    Failure::with_code(failure.code(), message)
 }
 
 async fn stamps(

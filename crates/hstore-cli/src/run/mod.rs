@@ -10,6 +10,7 @@ mod bench;
 mod change;
 mod check;
 mod child;
+mod compacted;
 mod config;
 mod context;
 pub(crate) mod doctor;

@@ -1,7 +1,7 @@
 //! Converts the times in arguments to revisions, and prints each choice.
 
 use hstore_client::v1::{FindRevisionRequest, SelectRevisionRequest};
-use hstore_client::{ErrorCode, Read, Revision};
+use hstore_client::{ErrorCode, KeyRange, Read, Revision};
 use hstore_term::timestamp::format_millis;
 
 use super::Context;
@@ -32,6 +32,26 @@ pub(super) async fn boundary(context: &Context, past: Option<Past>) -> Result<Re
         Some(age) => age,
     };
     Ok(revision(context, just_before).await?.next())
+}
+
+/// Returns whether the history no longer has the state of `keys` at `past`.
+pub(super) async fn is_compacted(context: &Context, keys: &KeyRange, past: Past) -> bool {
+    let mut time = FindRevisionRequest::default();
+    (time.time_ms, time.is_age) = match past {
+        Past::Revision(revision) => {
+            let read = Read {
+                revision: Revision(revision),
+                keys_only: true,
+                ..Read::default()
+            };
+            let found = context.client.get(keys.start().clone(), read).await;
+            return found.is_err_and(|it| it.code() == ErrorCode::Compacted);
+        }
+        Past::Time(time_ms) => (time_ms, false),
+        Past::Age(age_ms) => (age_ms, true),
+    };
+    let found = context.client.find_revision(time).await;
+    found.is_err_and(|it| it.code() == ErrorCode::Compacted)
 }
 
 pub(super) async fn read_options(

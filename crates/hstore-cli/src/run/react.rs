@@ -256,7 +256,15 @@ impl Reactor<'_> {
         }
         self.remaining -= 1;
         watch::print(self.context, std::slice::from_ref(change))?;
-        run_command(self.context, &self.args.command, change, &mut self.signals).await?;
+        let ran = run_command(self.context, &self.args.command, change, &mut self.signals).await;
+        // The differences after a gap are in key order, so no revision continues with them.
+        if matches!(ran, Err(Failure::ChildFailed { .. })) && !self.has_gap {
+            let revision = change.pair.mod_revision;
+            let note =
+                format!("the command failed; to continue with this change, pass --rev {revision}");
+            render::note(self.context.view.format, &note);
+        }
+        ran?;
         if self.signals.has_received {
             return Err(Failure::interrupted(""));
         }
@@ -293,7 +301,7 @@ async fn run_command(
         ));
     }
     let input = Some(pair.value.clone());
-    let result = supervise(
+    supervise(
         Job {
             words,
             env,
@@ -305,13 +313,7 @@ async fn run_command(
         signals,
         std::future::pending(),
     )
-    .await;
-    if matches!(result, Err(Failure::ChildFailed { .. })) {
-        note(format!(
-            "the command failed; to continue with this change, pass --rev {revision}"
-        ));
-    }
-    result
+    .await
 }
 
 /// Formats bytes as a Go string literal, which is how etcdctl passes them.

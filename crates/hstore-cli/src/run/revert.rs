@@ -14,13 +14,13 @@ use super::plan::{
     Differences, Plan, converge, differences, join, rebase, require_disjoint, stored, with_current,
 };
 use super::undo::fingerprint;
-use super::{Context, past};
+use super::{Context, compacted, past};
 use crate::args::Revert;
 use crate::failure::Failure;
 use crate::report::{Data, Difference, Skip};
 
 pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failure> {
-    let (client, options) = (&context.client, args.plan);
+    let options = args.plan;
     let ranges = args
         .key
         .iter()
@@ -32,6 +32,14 @@ pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failur
             "an empty prefix reverts every key; pass --yes to confirm",
         ));
     }
+    match revert(context, args, ranges).await {
+        Err(failure) => Err(compacted::explain_revert(context, args, ranges, failure).await),
+        reverted => reverted,
+    }
+}
+
+async fn revert(context: &Context, args: &Revert, ranges: &[KeyRange]) -> Result<Data, Failure> {
+    let (client, options) = (&context.client, args.plan);
     let to = past::revision(context, args.to).await?;
     let until = OptionFuture::from(args.until.map(|it| past::revision(context, it)))
         .await
@@ -42,7 +50,7 @@ pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failur
     if let Some((expected, until)) = args.fingerprint.zip(until) {
         // This checks `--cluster-id`.
         context.cluster().await?;
-        // The plan explains a compaction.
+        // After a compaction, the plan fails too.
         let found = match fingerprint(client, ranges, [to, until]).await {
             Err(error) if error.code() == ErrorCode::Compacted => expected,
             found => found?,

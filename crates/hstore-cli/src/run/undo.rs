@@ -162,7 +162,7 @@ fn print(context: &Context, purpose: &str, cluster: ClusterId, ranges: &[KeyRang
 }
 
 /// Quotes a word for both a POSIX shell and hstore's.
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "_-./:,".contains(ch);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();

@@ -44,9 +44,9 @@ fn explain(error: Error, revision: Revision) -> Failure {
     if error.code() != ErrorCode::Compacted || revision == Revision(0) {
         return error.into();
     }
+    // A command that reads a revision of the user's choice replaces this remedy.
     let message = format!(
-        "revision {revision} has been compacted; restore a backup into a scratch cluster with \
-         `hstore-server restore LOCATION --to-revision {revision}`, and export the keys from there"
+        "revision {revision} was compacted while the command was reading it; run the command again"
     );
     Failure::with_code(ErrorCode::Compacted, message)
 }
