@@ -7,7 +7,7 @@ import { bytesField } from "./store.js";
 import { bytesOf, count, formatJson, inPath, plain, show, size, textOf, zone } from "./text.js";
 import { button, failure, hint } from "./view.js";
 
-/** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string, time?: string, user?: string, lease_ended?: boolean }} HistoryRecord */
+/** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string, time?: string, time_doubtful?: boolean, user?: string, lease_ended?: boolean }} HistoryRecord */
 
 const PAGE_RECORDS = 20;
 const PAGE_LINES = 500;
@@ -75,9 +75,11 @@ function localTime(time) {
   return `${date.toLocaleString("sv")}.${String(date.getMilliseconds()).padStart(3, "0")} ${zone(date)}`;
 }
 
-/** Shows the local time and the author. Older revisions have neither. @param {Pick<HistoryRecord, "time" | "user" | "lease_ended">} record */
-export const stamp = ({ time, user, lease_ended: hasLeaseEnded }) => time && h("span", { class: "quiet" },
-  " · ", h("time", { datetime: time, title: time }, localTime(time)), user && [" by ", plain(user)], hasLeaseEnded && " (lease ended)");
+/** Shows the local time and the author. Older revisions have neither. @param {Pick<HistoryRecord, "time" | "time_doubtful" | "user" | "lease_ended">} record */
+export const stamp = ({ time, time_doubtful: isDoubtful, user, lease_ended: hasLeaseEnded }) => time && h("span", { class: "quiet" },
+  " · ", h("time", { datetime: time, title: time }, localTime(time)),
+  isDoubtful && h("span", { title: "The clocks have stepped or disagreed, so this time may be wrong." }, " (doubtful)"),
+  user && [" by ", plain(user)], hasLeaseEnded && " (lease ended)");
 
 /** Returns the lines of each value. Long lines are split, so that no change is far from a line's start. @type {(values: Uint8Array[], isRaw: boolean) => string[][]} */
 function linesOf(values, isRaw) {

@@ -11,7 +11,7 @@ import { currentPrefix } from "./tree.js";
 import { offerUndo } from "./undo.js";
 import { button, failure, hint } from "./view.js";
 
-/** @typedef {{ revision: number, deleted: boolean, time?: string, user?: string, lease_ended?: boolean }} PastChange */
+/** @typedef {{ revision: number, deleted: boolean, time?: string, time_doubtful?: boolean, user?: string, lease_ended?: boolean }} PastChange */
 
 const box = /** @type {HTMLDetailsElement} */ ($("past-box"));
 const [input, onlyDeleted] = ["past-prefix", "past-deleted"].map((id) => /** @type {HTMLInputElement} */ ($(id)));

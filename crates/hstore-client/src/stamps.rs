@@ -2,11 +2,11 @@
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::stamp::Stamp;
 use hstore_proto::hstore::v1::revisions_client::RevisionsClient;
 use hstore_proto::hstore::v1::times_client::TimesClient;
 use hstore_proto::hstore::v1::{
-    FindRevisionRequest, GetStampsRequest, KeyChange, SelectRevisionRequest, SelectRevisionResponse,
+    FindRevisionRequest, GetStampsRequest, KeyChange, SelectRevisionRequest,
+    SelectRevisionResponse, Stamp,
 };
 
 use crate::client::{Client, rpc};
@@ -32,11 +32,7 @@ impl Client {
                 Err(error) if error.code() == ErrorCode::Unsupported => break,
                 response => response?,
             };
-            stamps.extend(response.stamps.into_iter().map(|it| Stamp {
-                time_ms: it.time_ms,
-                user: (!it.user.is_empty()).then(|| it.user.into()),
-                is_lease_end: it.lease_ended,
-            }));
+            stamps.extend(response.stamps);
         }
         stamps.resize(changes.len(), Stamp::default());
         Ok(stamps)

@@ -21,6 +21,7 @@ pub mod timestamp;
 pub mod units;
 #[doc(hidden)]
 pub mod yaml;
+mod zone;
 
 #[doc(hidden)]
 pub use hstore_net::{clock, platform};

@@ -1,15 +1,15 @@
 //! Parses and formats points in time, as microseconds since the Unix epoch.
 //!
-//! Invariant: nothing is guessed. A zone name, a local time that occurs twice, and a date whose day
-//! and month could be swapped, are rejected.
+//! Invariant: nothing is guessed. A zone name, a local time that occurs twice or whose zone is
+//! unknown, and a date whose day and month could be swapped, are rejected.
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeZone as _};
-use hstore_core::stamp::Stamp;
+use hstore_proto::hstore::v1::Stamp;
 use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
 
 use crate::units::parse_duration;
+use crate::zone::{self, Zone};
 
 const MONTHS: &str =
     "january february march april may june july august september october november december";
@@ -17,7 +17,7 @@ const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday
 const DAY_US: u64 = 86_400_000_000;
 
 /// The reason why a text is not a point in time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimestampError {
     /// The text has no known format, or is not a valid date since 1970.
@@ -26,6 +26,12 @@ pub enum TimestampError {
     /// The text has no UTC offset, and does not name one local time.
     #[error("the time zone is missing or ambiguous; append Z for UTC, or an offset such as +02:00")]
     NoOffset,
+    /// The text is a local time, and the named setting has a zone that this host does not know.
+    #[error(
+        "the time zone of {0} is unknown on this host; correct it or install tzdata, or append Z \
+         for UTC or an offset such as +02:00"
+    )]
+    UnknownZone(String),
 }
 
 /// Returns the current time.
@@ -48,15 +54,18 @@ pub fn format_millis(time_ms: u64) -> String {
     format(time_ms.saturating_mul(1000)).replace("000Z", "Z")
 }
 
-/// Adds the fields `time`, `user` and `lease_ended` to a JSON object, as far as they apply.
+/// Adds the fields of a stamp to a JSON object, as far as they apply.
 pub fn add_stamp(object: &mut serde_json::Value, stamp: &Stamp) {
     if stamp.time_ms > 0 {
         object["time"] = format_millis(stamp.time_ms).into();
     }
-    if let Some(user) = stamp.user.as_deref() {
-        object["user"] = user.into();
+    if stamp.time_doubtful {
+        object["time_doubtful"] = true.into();
     }
-    if stamp.is_lease_end {
+    if !stamp.user.is_empty() {
+        object["user"] = stamp.user.as_str().into();
+    }
+    if stamp.lease_ended {
         object["lease_ended"] = true.into();
     }
 }
@@ -64,15 +73,14 @@ pub fn add_stamp(object: &mut serde_json::Value, stamp: &Stamp) {
 /// Parses a time of day with an optional date and UTC offset, `@SECONDS`, or a duration before
 /// `now_us` such as `10m ago` or `yesterday`. The defaults are today and the local time zone.
 pub fn parse(text: &str, now_us: u64) -> Result<u64, TimestampError> {
-    parse_in(text, now_us, |local| {
-        let local = DateTime::from_timestamp(local.assume_utc().unix_timestamp(), 0)?.naive_utc();
-        let offset = *Local.from_local_datetime(&local).single()?.offset();
-        UtcOffset::from_whole_seconds(offset.local_minus_utc()).ok()
-    })
+    match parse_in(text, now_us, |_local| None) {
+        Err(TimestampError::NoOffset) => {
+            let zone = zone::local().map_err(TimestampError::UnknownZone)?;
+            parse_in(text, now_us, zone)
+        }
+        result => result,
+    }
 }
-
-/// Returns the UTC offset of a local time, unless a change of the offset skips or repeats it.
-type Zone = fn(PrimitiveDateTime) -> Option<UtcOffset>;
 
 fn parse_in(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
     let text = text

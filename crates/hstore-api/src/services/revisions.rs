@@ -1,9 +1,11 @@
 //! hstore's Revisions and Times services: the times and authors of revisions.
 
+use bytes::Bytes;
+use hstore_core::auth::Principal;
 use hstore_core::clock_history::TimeQuery;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_node::{Node, TimeRefusal};
+use hstore_node::{Node, NodeError, TimeRefusal};
 use hstore_proto::hstore::v1::revisions_server::Revisions;
 use hstore_proto::hstore::v1::times_server::Times;
 use hstore_proto::hstore::v1::{
@@ -12,6 +14,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status::{self, failure};
 use hstore_term::timestamp::format_millis;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::errors::{node_error, with_remedy};
@@ -49,17 +52,14 @@ implement!(
             let changes = changes
                 .into_iter()
                 .map(|it| (it.key, Revision(it.revision)));
-            let stamps = self
-                .node
-                .stamps(&call.principal, changes.collect(), call.deadline)
-                .await;
-            let stamps = stamps.map_err(node_error)?.into_iter().map(|it| Stamp {
-                time_ms: it.time_ms,
-                user: it.user.as_deref().unwrap_or_default().to_owned(),
-                lease_ended: it.is_lease_end,
-            });
+            let stamps = stamps(
+                &self.node,
+                &call.principal,
+                changes.collect(),
+                call.deadline,
+            );
             Ok(Response::new(GetStampsResponse {
-                stamps: stamps.collect(),
+                stamps: stamps.await.map_err(node_error)?,
             }))
         }
 
@@ -133,6 +133,28 @@ impl RevisionsService {
     }
 }
 
+/// Returns the stamp of each change, and marks the times that `doctor` reports as doubtful.
+pub(crate) async fn stamps(
+    node: &Node,
+    principal: &Principal,
+    changes: Vec<(Bytes, Revision)>,
+    deadline: Instant,
+) -> Result<Vec<Stamp>, NodeError> {
+    let revisions: Vec<i64> = changes.iter().map(|(_key, revision)| revision.0).collect();
+    // In this order, a compaction in between cannot remove the doubt about a time that is returned.
+    let doubts = node.doubtful_revisions(deadline).await?;
+    let stamps = node.stamps(principal, changes, deadline).await?;
+    let is_doubtful = |revision| doubts.iter().any(|it| it.positions.contains(&revision));
+    let stamps = stamps.into_iter().zip(revisions);
+    let stamps = stamps.map(|(stamp, revision)| Stamp {
+        time_ms: stamp.time_ms,
+        user: stamp.user.as_deref().unwrap_or_default().to_owned(),
+        lease_ended: stamp.is_lease_end,
+        time_doubtful: stamp.time_ms > 0 && is_doubtful(revision),
+    });
+    Ok(stamps.collect())
+}
+
 fn refuse(code: ErrorCode, message: String) -> Status {
     with_remedy(code, status::text(code), message)
 }
@@ -166,7 +188,7 @@ fn explain(refusal: TimeRefusal, time_ms: u64) -> Status {
             ErrorCode::Compacted,
             format!(
                 "{time} is before the oldest time in the history, which is {}; pass a later time \
-                 or a revision, or restore a backup",
+                 or a revision, or use a backup",
                 format_millis(oldest)
             ),
         ),

@@ -3,8 +3,8 @@
 
 use std::io::{self, Write};
 
+use hstore_client::v1::Stamp;
 use hstore_client::{Change, History, KeyValue, Lease};
-use hstore_core::stamp::Stamp;
 use hstore_term::timestamp::add_stamp;
 use serde_json::{Value, json};
 

@@ -18,8 +18,8 @@ mod view;
 
 use std::io::{self, Write};
 
+use hstore_client::v1::Stamp;
 use hstore_client::{Change, KeyValue};
-use hstore_core::stamp::Stamp;
 use hstore_term::Table;
 use hstore_term::output::eprint_line;
 
@@ -73,15 +73,16 @@ pub(crate) fn stamped_changes<'a>(
     mut changes: impl Iterator<Item = (&'a Change, &'a Stamp)> + Clone,
 ) -> io::Result<()> {
     let out = &mut Escaping::new(out, view);
-    let width = changes
-        .clone()
-        .map(|(_, it)| table::stamp(it)[1].chars().count())
-        .max()
-        .unwrap_or(0);
+    let [time_width, user_width] = [0, 1].map(|column| {
+        let width = |(_, it): (&Change, &Stamp)| table::stamp(it)[column].chars().count();
+        changes.clone().map(width).max().unwrap_or(0)
+    });
+    let time_width = time_width.max(24);
     changes.try_for_each(|(change, stamp)| match view.format {
         Format::Table => {
             let [time, user] = table::stamp(stamp);
-            table::change(out, view, change, &format!("{time:<24}  {user:<width$}  "))
+            let cells = format!("{time:<time_width$}  {user:<user_width$}  ");
+            table::change(out, view, change, &cells)
         }
         Format::Json => json::change(out, view, change, stamp),
         Format::Raw => raw::change(out, view, change),

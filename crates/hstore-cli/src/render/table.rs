@@ -3,8 +3,8 @@
 
 use std::io::{self, Write};
 
+use hstore_client::v1::Stamp;
 use hstore_client::{Change, History, Lease};
-use hstore_core::stamp::Stamp;
 use hstore_term::timestamp::format_millis;
 
 use super::{View, members, nodes, settings};
@@ -165,17 +165,16 @@ fn lease(out: &mut dyn Write, view: View, lease: &Lease) -> io::Result<()> {
 
 /// Returns the cells for the time and the author.
 pub(super) fn stamp(stamp: &Stamp) -> [String; 2] {
-    let user = stamp
-        .user
-        .as_ref()
-        .map(|name| text::escape(name.as_bytes()));
-    let author = match (user, stamp.is_lease_end) {
+    let user = (!stamp.user.is_empty()).then(|| text::escape(stamp.user.as_bytes()));
+    let author = match (user, stamp.lease_ended) {
         (Some(user), true) => format!("{user} (lease ended)"),
         (None, true) => "(lease ended)".to_owned(),
         (user, false) => user.unwrap_or_else(|| "-".to_owned()),
     };
     let time = if stamp.time_ms == 0 {
         "-".to_owned()
+    } else if stamp.time_doubtful {
+        format!("{} (doubtful)", format_millis(stamp.time_ms))
     } else {
         format_millis(stamp.time_ms)
     };

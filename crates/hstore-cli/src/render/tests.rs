@@ -1,9 +1,9 @@
 //! Byte-exact tests of the output formats.
 
 use hstore_client::etcdserverpb::{AlarmMember, AlarmType, Member};
+use hstore_client::v1::Stamp;
 use hstore_client::v1::{NodeStatusResponse, Role};
 use hstore_client::{Access, History, HistoryEntry, KeyRange, Permission, Revision};
-use hstore_core::stamp::Stamp;
 use hstore_doctor::{Takeover, TakeoverPhase};
 use serde_json::{Value, json};
 
@@ -120,19 +120,21 @@ fn history_includes_deletions() {
         vec![
             Stamp {
                 time_ms: 1_700_000_000_250,
-                user: Some("a\x1b".into()),
-                is_lease_end: true,
+                user: "a\x1b".into(),
+                lease_ended: true,
+                time_doubtful: true,
             },
             Stamp::default(),
         ],
     );
-    let table = r"REV  VERSION  TIME                      USER                 VALUE
-  9           2023-11-14T22:13:20.250Z  a\x1b (lease ended)  (deleted)
-  4       12  -                         -                    a\n
+    let table = r"REV  VERSION  TIME                                 USER                 VALUE
+  9           2023-11-14T22:13:20.250Z (doubtful)  a\x1b (lease ended)  (deleted)
+  4       12  -                                    -                    a\n
 ";
     let expected = json!({"compacted_revision": 1, "more": true, "revision": 9, "records": [
         {"create_revision": 0, "deleted": true, "mod_revision": 9, "version": 0,
-         "time": "2023-11-14T22:13:20.250Z", "user": "a\x1b", "lease_ended": true},
+         "time": "2023-11-14T22:13:20.250Z", "user": "a\x1b", "lease_ended": true,
+         "time_doubtful": true},
         {"create_revision": 2, "deleted": false, "mod_revision": 4, "value": "a\n", "version": 12},
     ]});
     let json = assert_text(&history, table, "9\t0\t\n4\t12\ta\n\n");

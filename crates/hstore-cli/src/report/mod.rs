@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use hstore_client::change::Changed;
 use hstore_client::etcdserverpb::{AlarmMember, Member};
+use hstore_client::v1::Stamp;
 use hstore_client::v1::{ClusterDescription, FunctionInfo, NodeStatusResponse};
 use hstore_client::{AuthStatus, History, KeyValue, Lease, Permission};
-use hstore_core::stamp::Stamp;
 use hstore_doctor::{Diagnosis, Takeover};
 
 pub(crate) use bench::BenchReport;

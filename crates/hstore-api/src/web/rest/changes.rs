@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::entry::set_bytes;
 use super::read::{revision_of, set_revision, to_wire};
+use crate::services::revisions::stamps;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::json_response;
@@ -46,9 +47,7 @@ pub(super) async fn changes(ctx: RequestContext) -> HttpResult {
         .changes
         .iter()
         .map(|(key, revision, _)| (key.clone(), *revision));
-    let stamps = node
-        .stamps(&Principal::Node, names.collect(), ctx.deadline)
-        .await;
+    let stamps = stamps(node, &Principal::Node, names.collect(), ctx.deadline).await;
     let stamps = stamps.map_err(problem)?;
     let changes = page
         .changes

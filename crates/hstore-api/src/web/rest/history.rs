@@ -9,9 +9,8 @@ use futures::{StreamExt as _, stream};
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::stamp::Stamp;
 use hstore_node::Node;
-use hstore_proto::hstore::v1::{HistoryRecord, HistoryRequest, HistoryResponse};
+use hstore_proto::hstore::v1::{HistoryRecord, HistoryRequest, HistoryResponse, Stamp};
 use hstore_term::timestamp;
 use hyper::body::Frame;
 use serde_json::{Value, json};
@@ -20,6 +19,7 @@ use tonic::Status;
 
 use super::entry::set_bytes;
 use super::read::{await_revision, set_revision};
+use crate::services::revisions::stamps;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::response::{JSON, list_response};
@@ -107,14 +107,8 @@ impl HistoryPager {
             .iter()
             .map(|it| (self.key.clone(), Revision(it.mod_revision)));
         // The call has checked the permission.
-        let stamps = self
-            .node
-            .stamps(
-                &Principal::Node,
-                changes.collect(),
-                Instant::now() + STAMPS_TIMEOUT,
-            )
-            .await;
+        let deadline = Instant::now() + STAMPS_TIMEOUT;
+        let stamps = stamps(&self.node, &Principal::Node, changes.collect(), deadline).await;
         self.stamps = stamps.map_err(|error| Problem::new(error.code(), error.to_string()))?;
         self.remaining = if page.more {
             self.remaining.saturating_sub(page.records.len() as u64)
