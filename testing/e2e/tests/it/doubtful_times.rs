@@ -1,0 +1,152 @@
+//! A time is refused or marked where it is in doubt, and only there.
+
+use std::path::Path;
+
+use hstore_harness::clock::compile_shim;
+
+use crate::clock::shift;
+use crate::cluster_time::{await_cluster_time, get_at, launch, put};
+use crate::harness::*;
+use crate::point_in_time::{await_archived, enable_backup, now_us, restore, to_time};
+
+const SECOND_US: u64 = 1_000_000;
+
+fn await_time(time_us: u64) {
+    wait_for("the time has passed", || now_us() > time_us);
+}
+
+/// Returns whether each record of `k` is marked, newest first. All interfaces must agree.
+fn marks(node: &Node) -> Vec<bool> {
+    let of_list = |list: &serde_json::Value| -> Vec<bool> {
+        let records = list.as_array().unwrap().iter();
+        records.map(|it| it["time_doubtful"] == true).collect()
+    };
+    let marks = of_list(&node.cli("history k --json").json()["records"]);
+    for (route, field) in [("GET /history/k", "records"), ("GET /changes", "changes")] {
+        let (_, body) = http(&node.address(), route, "");
+        assert_eq!(of_list(&parse_json(&body)[field]), marks, "{route}");
+    }
+    for line in ["history k", "history k --prefix"] {
+        let table = node.cli(line).ok();
+        let rows = table.lines().filter(|it| !it.starts_with("REV"));
+        let in_table: Vec<bool> = rows.map(|it| it.contains("Z (doubtful)")).collect();
+        assert_eq!(in_table, marks, "{table}");
+    }
+    marks
+}
+
+#[test]
+fn small_step_and_a_restart_leave_the_times_between_writes_selectable() {
+    let world = World::new();
+    let library = require!(compile_shim(world.dir()));
+    let mut node = launch(&world, &library, "n1", -2, "start");
+    await_cluster_time(&world, &node);
+    enable_backup(&world, &node);
+    shift(&world, 0);
+    let far = put(&node, "good") + 4 * SECOND_US;
+    await_time(far + 4 * SECOND_US);
+    let near_write = now_us() - 1000;
+    node.put("k", "bad");
+    node.stop();
+    await_time(now_us() + 2 * SECOND_US);
+    let node = launch(&world, &library, "n1", 0, "start");
+    await_archived(&world, node.put("k", "last"));
+
+    assert_eq!(get_at(&node, far).ok(), "good\n");
+    assert_eq!(restore(&world, "r", &to_time(far)).get("k"), "good");
+    assert_eq!(marks(&node), [false, true, true]);
+    get_at(&node, near_write).failed(2, "the candidates are revisions 2 to 3");
+}
+
+fn launch_all(world: &World, library: &Path, count: usize, shift_s: i64) -> Vec<Node> {
+    let launch = |number| {
+        let command = world.command(server_binary(), "");
+        let command = crate::clock::shifted(world, library, command, shift_s);
+        world.launch_with(&format!("n{number}"), command, "start")
+    };
+    let launched: Vec<_> = (1..=count).map(launch).collect();
+    launched.into_iter().map(Node::ready).collect()
+}
+
+#[test]
+fn step_while_the_cluster_is_stopped_is_noticed_within_one_boot() {
+    for (count, shift_s) in [(1, 7200), (1, -7200), (3, 7200)] {
+        let world = World::new();
+        let library = require!(compile_shim(world.dir()));
+        let mut nodes = vec![world.start("n1", "")];
+        for number in 2..=count {
+            nodes.push(world.join(&format!("n{number}"), &nodes[0], ""));
+        }
+        nodes[0].await_voters(count);
+        await_cluster_time(&world, &nodes[0]);
+        let good = put(&nodes[0], "good");
+        nodes[0].put("k", "bad");
+        wait_for("each node has saved its clock", || {
+            nodes.iter().all(|it| it.data.join("store/clock").exists())
+        });
+        nodes.iter_mut().for_each(Node::kill);
+        let nodes = launch_all(&world, &library, count, shift_s);
+
+        let age = format!("{}ms ago", (now_us() - good) / 1000);
+        let revert = nodes[0].cli(&["revert", "k", "--to", &age]);
+        revert.failed(2, "the candidates are");
+        wait_for("new writes are dated by the new clock", || {
+            nodes[0].put("k", "new");
+            !marks(&nodes[0])[0]
+        });
+        assert!(marks(&nodes[0]).ends_with(&[true, true]));
+        let report = nodes[0].cli("doctor").stdout;
+        let direction = if shift_s > 0 { "behind" } else { "ahead of" };
+        assert_contains(&report, &format!("{direction} the current one"));
+    }
+}
+
+#[test]
+fn restart_without_a_step_leaves_no_doubt() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    await_cluster_time(&world, &node);
+    let old = put(&node, "old");
+    wait_for("the node has saved its clock", || {
+        node.data.join("store/clock").exists()
+    });
+    node.stop();
+    await_time(now_us() + 2 * SECOND_US);
+    node.restart();
+    node.put("k", "new");
+    assert_eq!(get_at(&node, old).ok(), "old\n");
+    assert_eq!(marks(&node), [false, false]);
+}
+
+#[test]
+fn local_time_needs_a_known_zone() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("k", "v");
+    let get = |zone: &str, time: &str| {
+        let mut command = node.cli_command(&["get", "k", "--rev", time]);
+        world.run(command.env("TZ", zone))
+    };
+    let unknown = "the time zone of TZ=Asia/Tokio is unknown";
+    get("Asia/Tokio", "2100-01-01 09:00").failed(2, unknown);
+    get("Asia/Tokio", "09:00").failed(2, unknown);
+    assert_eq!(get("Asia/Tokio", "0s ago").ok(), "v\n");
+    let mut command = world.command(server_binary(), "restore archive --to-time 09:00");
+    world
+        .run(command.env("TZ", "Asia/Tokio"))
+        .failed(2, unknown);
+
+    // The error for a future time shows how it was read.
+    let mut cases = vec![
+        ("Asia/Tokio", "2100-01-01 09:00 +09:00"),
+        ("UTC", "2100-01-01 00:00"),
+        ("JST-9", "2100-01-01 09:00"),
+        ("CET-1CEST,M3.5.0,M10.5.0/3", "2100-01-01 01:00"),
+    ];
+    if Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists() {
+        cases.push(("Asia/Tokyo", "2100-01-01 09:00"));
+    }
+    for (zone, time) in cases {
+        get(zone, time).stderr_has("2100-01-01T00:00:00.000Z is in the future");
+    }
+}
