@@ -74,6 +74,7 @@ async fn revert(context: &Context, args: &Revert, ranges: &[KeyRange]) -> Result
         changes: &changes,
         options,
         undoes_to: until.map(|_| to),
+        skips_existing: false,
     }
     .run(context)
     .await

@@ -27,7 +27,9 @@ pub(crate) use self::import::ImportEtcd;
 pub(crate) use self::launch::{Join, Launch, Local};
 pub(crate) use self::migrate::Migrate;
 pub(crate) use self::nodes::{List, Logs, Remove, Restart, Status, Stop, Targets};
-pub(crate) use self::restore::{BackupCommand, BackupSource, Prune, Restore};
+pub(crate) use self::restore::{
+    BackupCommand, BackupExport, BackupSource, PointArgs, Prune, Restore,
+};
 pub(crate) use self::upgrade::UpgradeCommand;
 pub(crate) use crate::reach::connect::Certificates;
 pub(crate) use crate::reach::discover::ClusterSelector;
@@ -148,7 +150,7 @@ pub(crate) enum CliCommand {
     /// Show the TLS state, move a plaintext cluster to TLS, or rotate the CA.
     #[command(subcommand)]
     Tls(security::TlsCommand),
-    /// List or verify a continuous backup; enable it with `config set backup DIR`.
+    /// List, verify or export a continuous backup; enable it with `config set backup DIR`.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Create the data directory of a new cluster from a snapshot or a point in a continuous
@@ -309,7 +311,7 @@ mod tests {
             "hstore-server recover --data d --bump-revision 0",
             "hstore-server restore",
             "hstore-server restore f g",
-            "hstore-server restore f --bump-revision 1000",
+            "hstore-server restore f --users all",
             "hstore-server restore f --bump-revision -1 --mark-compacted",
             "hstore-server import-etcd",
             "hstore-server import-etcd a --once --until-idle",

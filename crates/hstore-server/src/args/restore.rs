@@ -1,9 +1,11 @@
 //! Arguments of `restore` and `backup`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use hstore_backup::restore::{RestorePoint, timestamp};
+use clap::{Args, Subcommand, ValueEnum};
+use hstore_backup::restore::{RestorePoint, UserChoice, timestamp};
+use hstore_cli::ExportOptions;
 use hstore_core::id::{ClusterId, Revision};
 
 use super::NewDataDir;
@@ -16,8 +18,7 @@ directory or S3 URL of a continuous backup, from which any point can be restored
   hstore-server restore s3://bucket/prefix --to-time '10m ago'
 
 The result is a new cluster that the old nodes cannot join, with continuous backup off.
-etcd clients that watch from a revision newer than the restored one silently miss events
-unless you pass --bump-revision and --mark-compacted.";
+Its revisions continue above all that clients may have seen.";
 
 /// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
@@ -27,33 +28,14 @@ pub(crate) struct Restore {
     pub(crate) source: PathBuf,
     #[command(flatten)]
     pub(crate) target: NewDataDir,
-    /// Restore the state just before the write that follows this revision [default: the latest].
-    #[arg(
-        long,
-        value_name = "REVISION",
-        conflicts_with = "to_time",
-        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
-    )]
-    to_revision: Option<i64>,
-    /// Restore the state at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
-    #[arg(
-        long,
-        value_name = "TIME",
-        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
-    )]
-    to_time: Option<u64>,
-    /// ID of the cluster to restore, if the backup holds several.
-    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
-    pub(crate) source_cluster: Option<ClusterId>,
-    /// Increase the restored revision by COUNT.
-    #[arg(
-        long,
-        value_name = "COUNT",
-        default_value_t = 0,
-        requires = "mark_compacted",
-        value_parser = clap::value_parser!(u64).range(0..=i64::MAX as u64)
-    )]
-    pub(crate) bump_revision: u64,
+    #[command(flatten)]
+    pub(crate) point: PointArgs,
+    /// Which users and roles to restore, if they changed after the chosen point.
+    #[arg(long, value_name = "WHICH")]
+    users: Option<Users>,
+    /// Increase the revision by exactly COUNT; 0 keeps it [default: beyond all used revisions].
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) bump_revision: Option<u64>,
     /// Mark all history before the new revision as compacted.
     #[arg(long)]
     pub(crate) mark_compacted: bool,
@@ -67,6 +49,15 @@ pub(crate) struct Restore {
     pub(crate) initial_cluster: Vec<String>,
 }
 
+/// The values of `--users`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Users {
+    /// Those at the chosen point
+    Then,
+    /// The latest ones in the backup
+    Latest,
+}
+
 /// The keys of an encrypted backup.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Keys {
@@ -76,8 +67,41 @@ pub(crate) struct Keys {
 }
 
 impl Restore {
+    /// Returns the requested users and roles.
+    pub(crate) fn users(&self) -> Option<UserChoice> {
+        self.users.map(|users| match users {
+            Users::Then => UserChoice::Then,
+            Users::Latest => UserChoice::Latest,
+        })
+    }
+}
+
+/// The state that `restore` or `backup export` reads.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PointArgs {
+    /// Use the state just before the write that follows this revision [default: the latest].
+    #[arg(
+        long,
+        value_name = "REVISION",
+        conflicts_with = "to_time",
+        value_parser = |text: &str| hstore_term::units::revision_arg(text, 1)
+    )]
+    to_revision: Option<i64>,
+    /// Use the state at this time, such as 2030-05-17T14:30:00Z or '10m ago'.
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = |text: &str| timestamp::parse(text, timestamp::now())
+    )]
+    to_time: Option<u64>,
+    /// ID of the cluster to read, if the backup holds several.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub(crate) source_cluster: Option<ClusterId>,
+}
+
+impl PointArgs {
     /// Returns the requested state.
-    pub(crate) fn point(&self) -> RestorePoint {
+    pub(crate) fn get(&self) -> RestorePoint {
         match (self.to_revision, self.to_time) {
             (Some(revision), _) => RestorePoint::Revision(Revision(revision)),
             (None, Some(time_us)) => RestorePoint::Time(time_us),
@@ -103,8 +127,35 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         keys: Keys,
     },
+    /// Write the keys under a prefix as they were, for `hstore-cli import`.
+    #[command(after_help = EXPORT_HELP)]
+    Export(BackupExport),
     /// Delete the backups of the clusters that a recovered or restored one has replaced.
     Prune(Prune),
+}
+
+const EXPORT_HELP: &str = "\
+To bring back deleted keys, and leave the existing ones as they are:
+  hstore-server backup export /mnt/backup app/ --to-time '4d ago' | hstore-cli import - --if-absent";
+
+/// Arguments of `backup export`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupExport {
+    /// Snapshot file, backup directory or s3://BUCKET/PREFIX.
+    #[arg(value_name = "SOURCE")]
+    pub(crate) source: PathBuf,
+    /// Key prefix, such as app/.
+    #[arg(required_unless_present = "all")]
+    pub(crate) prefix: Option<OsString>,
+    /// Export all keys instead of a prefix.
+    #[arg(long, conflicts_with_all = ["prefix", "strip_prefix"])]
+    pub(crate) all: bool,
+    #[command(flatten)]
+    pub(crate) point: PointArgs,
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    #[command(flatten)]
+    pub(crate) options: ExportOptions,
 }
 
 /// Arguments of `backup prune`.
@@ -124,11 +175,13 @@ pub(crate) struct Prune {
 }
 
 impl BackupCommand {
-    pub(crate) fn source(&self) -> &BackupSource {
+    /// Returns the source of a subcommand that can take it from a cluster's setting.
+    pub(crate) fn source(&self) -> Option<&BackupSource> {
         match self {
             BackupCommand::List(source)
             | BackupCommand::Verify { source, .. }
-            | BackupCommand::Prune(Prune { source, .. }) => source,
+            | BackupCommand::Prune(Prune { source, .. }) => Some(source),
+            BackupCommand::Export(_) => None,
         }
     }
 }
