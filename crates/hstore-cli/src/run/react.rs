@@ -53,6 +53,7 @@ struct Reactor<'a> {
     remaining: u64,
     /// The keys before the revision `next`, unless they are too many or were not available.
     known: Option<Known>,
+    /// The first revision that has not been delivered, or 0 until the start has chosen it.
     next: Revision,
     /// Whether the changes from `next` on are not available.
     has_gap: bool,
@@ -100,7 +101,7 @@ impl Program for Reactor<'_> {
     async fn follow(&mut self, link: &mut Link<'_>) -> Result<(), Failure> {
         if link.relation == Relation::Unrelated {
             return Err(link.refusal("so its keys are ignored; to follow it, restart the watch"));
-        } else if !link.has_started() {
+        } else if self.next == Revision(0) {
             self.start(link).await?;
         }
         self.has_gap |= link.relation != Relation::Same;
@@ -184,6 +185,8 @@ impl Reactor<'_> {
             Ok((next, known))
         };
         (self.next, self.known) = self.signals.interrupt("", listing).await?;
+        // Creating the watch may still fail, and the next attempt must continue from here.
+        link.remember();
         watch::announce(self.context, self.next);
         Ok(())
     }
@@ -253,7 +256,15 @@ impl Reactor<'_> {
         }
         self.remaining -= 1;
         watch::print(self.context, std::slice::from_ref(change))?;
-        run_command(self.context, &self.args.command, change, &mut self.signals).await?;
+        let ran = run_command(self.context, &self.args.command, change, &mut self.signals).await;
+        // The differences after a gap are in key order, so no revision continues with them.
+        if matches!(ran, Err(Failure::ChildFailed { .. })) && !self.has_gap {
+            let revision = change.pair.mod_revision;
+            let note =
+                format!("the command failed; to continue with this change, pass --rev {revision}");
+            render::note(self.context.view.format, &note);
+        }
+        ran?;
         if self.signals.has_received {
             return Err(Failure::interrupted(""));
         }
@@ -290,7 +301,7 @@ async fn run_command(
         ));
     }
     let input = Some(pair.value.clone());
-    let result = supervise(
+    supervise(
         Job {
             words,
             env,
@@ -302,13 +313,7 @@ async fn run_command(
         signals,
         std::future::pending(),
     )
-    .await;
-    if matches!(result, Err(Failure::ChildFailed { .. })) {
-        note(format!(
-            "the command failed; to continue with this change, pass --rev {revision}"
-        ));
-    }
-    result
+    .await
 }
 
 /// Formats bytes as a Go string literal, which is how etcdctl passes them.

@@ -88,9 +88,9 @@ fn explain(error: Error, revision: Revision) -> Failure {
     if error.code() != ErrorCode::Compacted || revision == Revision(0) {
         return error.into();
     }
+    // A command that reads a revision of the user's choice replaces this remedy.
     let message = format!(
-        "revision {revision} has been compacted; get the keys from a backup with \
-         `hstore-server backup export LOCATION PREFIX --to-revision {revision}`"
+        "revision {revision} was compacted while the command was reading it; run the command again"
     );
     Failure::with_code(ErrorCode::Compacted, message)
 }
