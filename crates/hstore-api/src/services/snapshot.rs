@@ -78,15 +78,9 @@ impl Wanted {
         let levels = ["linearizable", "serializable"];
         let consistency = choice(headers, metadata::SNAPSHOT_CONSISTENCY, &levels)?;
         let plaintext = choice(headers, metadata::SNAPSHOT_PLAINTEXT, &["true"])?;
-        // `hstore-cli` 0.5.0 asks for plaintext by not accepting encryption. Later releases always
-        // state a consistency, and the HTTP routes forward no user agent.
-        let agent = headers.get("user-agent");
-        let is_previous_cli = format == Some("hstore")
-            && consistency.is_none()
-            && agent.is_some_and(|it| it.as_bytes().starts_with(b"tonic/"));
         let encryption = if headers.contains_key(metadata::SNAPSHOT_ENCRYPTION) {
             Encryption::Age
-        } else if plaintext.is_some() || is_previous_cli {
+        } else if plaintext.is_some() {
             Encryption::Plaintext
         } else {
             Encryption::Unaware

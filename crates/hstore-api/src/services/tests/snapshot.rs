@@ -122,21 +122,15 @@ async fn stalled_snapshot_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn previous_cli_asks_for_plaintext_by_naming_only_the_format() {
+async fn plaintext_snapshot_needs_an_explicit_request() {
     let world = world().await;
     let key = "age1qtf8n77jl2vnnjhg05g9065k0wlpgqhrw95tmnxcy6zkh53mednqlc5pjt";
     let (node, deadline) = (&world.node, Instant::now() + Duration::from_mins(1));
     let set = node.set_option(&Principal::Node, "backup-recipients", Some(key), deadline);
     set.await.unwrap();
     let format = (metadata::SNAPSHOT_FORMAT, "hstore");
-    let consistency = (metadata::SNAPSHOT_CONSISTENCY, "linearizable");
-    let (tonic, go) = (("user-agent", "tonic/0.14"), ("user-agent", "grpc-go/1.0"));
-    for (headers, is_served) in [
-        (&[tonic, format][..], true),
-        (&[tonic], false),
-        (&[go, format], false),
-        (&[tonic, format, consistency], false),
-    ] {
+    let plaintext = (metadata::SNAPSHOT_PLAINTEXT, "true");
+    for (headers, is_served) in [(&[][..], false), (&[format], false), (&[plaintext], true)] {
         let mut request = direct(node, SnapshotRequest {});
         for &(name, value) in headers {
             request.metadata_mut().insert(name, value.parse().unwrap());
