@@ -10,6 +10,7 @@ mod bump;
 mod chain;
 mod conflict;
 mod keys;
+mod latest;
 mod plan;
 mod point;
 mod prune;

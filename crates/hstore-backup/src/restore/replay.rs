@@ -6,18 +6,20 @@
 //! - The new cluster has no backup target, so it never writes to the archive it came from.
 //! - The new cluster has its own signing key, so the backup grants no access to it.
 
+use std::sync::Arc;
+
 use hstore_core::auth::{Auth, PasswordHash, ROOT_ROLE, TokenKey};
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::options::RESTORED_FROM;
 use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
-use hstore_runtime::dynamic_settings::expected::stop_backup;
+use hstore_runtime::dynamic_settings::expected::{keep_protections, stop_backup};
 use hstore_term::CommandError;
 use hstore_term::progress::Progress;
 
 use super::point::{load, replay_to_point, write_error};
-use super::{Archive, Newest, Plan, SnapshotFile, UserChoice, bump_error, users};
+use super::{Archive, Newest, Plan, SnapshotFile, UserChoice, bump_error, latest, users};
 use crate::lineage::{self, Ancestor};
 
 /// Restores a state into an unfinished data directory.
@@ -62,6 +64,8 @@ pub struct Restored {
     pub leases: u64,
     /// The backup target that the former cluster had.
     pub former_backup: Option<String>,
+    /// The protective settings that were taken from after the restored point.
+    pub later_settings: Vec<&'static str>,
     /// Whether authentication is enabled, but no administrator has a password. The cluster can then
     /// be managed only with a certificate.
     pub needs_tls: bool,
@@ -97,15 +101,20 @@ impl Restorer<'_> {
         // one that concerns the point itself matters more.
         let latest = match self.users {
             Some(UserChoice::Then) => Ok(None),
-            _ => users::read_latest(archive, plan, self.builder, self.cluster()).await,
+            _ => latest::read(archive, plan, self.builder, self.cluster()).await,
         };
         let data = &self.builder.data;
         let (chain, written_us) = replay_to_point(archive, plan, data, self.cluster()).await?;
         let mut machine = chain.replay.store().machine();
-        if let Some(auth) = users::choose(self.users, plan.point, machine.auth(), latest)? {
-            machine.replace_auth(auth);
+        let mut later_settings = Vec::new();
+        if let Some(latest) = latest.map_err(|error| users::unknown_error(plan.point, &error))? {
+            if self.users.is_none() {
+                users::check_equal(plan.point, machine.auth(), latest.auth())?;
+            }
+            machine.replace_auth(Arc::clone(latest.auth()));
+            later_settings = keep_protections(&mut machine, latest.options());
         }
-        let later = [plan.catalog, users::last_successor(archive, plan.catalog)];
+        let later = [plan.catalog, latest::last_successor(archive, plan.catalog)];
         let ends = later.into_iter().filter_map(|it| it.ranges().pop());
         let source = Source {
             cluster: Ancestor::new(plan.catalog.cluster(), plan.catalog.head()),
@@ -113,7 +122,10 @@ impl Restorer<'_> {
             newest: ends.fold(Newest::of(&machine), |it, range| it.advance(range.last)),
             written_us,
         };
-        self.finish(chain.replay, machine, &source)
+        Ok(Restored {
+            later_settings,
+            ..self.finish(chain.replay, machine, &source)?
+        })
     }
 
     fn cluster(self) -> ClusterId {
@@ -149,6 +161,7 @@ impl Restorer<'_> {
             keys: stats.keys,
             leases: machine.lease_count(),
             former_backup,
+            later_settings: Vec::new(),
             needs_tls: needs_tls(machine.auth()),
             written_us: source
                 .written_us

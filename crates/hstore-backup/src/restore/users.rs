@@ -4,21 +4,12 @@
 //! intruder's. A difference, or a doubt about one, therefore needs the operator's choice.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use futures::StreamExt as _;
 use hstore_core::auth::{Access, Auth, Permission, Role, User};
-use hstore_core::id::ClusterId;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
-use hstore_node::Replay;
-use hstore_runtime::bootstrap::DataDirBuilder;
-use hstore_storage::wal::LogEntry;
-use hstore_term::{CommandError, IoContext as _, command_error, escape};
+use hstore_term::{CommandError, command_error, escape};
 
-use super::point::{replay_to_point, start_before};
-use super::{Archive, Plan, RestorePoint};
-use crate::catalog::Catalog;
+use super::RestorePoint;
 
 /// The most differences that an error lists.
 const LISTED_MAX: usize = 100;
@@ -32,85 +23,25 @@ pub enum UserChoice {
     Latest,
 }
 
-/// Returns the latest users and roles, or `None` if they are known to be those at the plan's point.
-/// Uses the builder's directory for a replay, and leaves it empty.
-pub(super) async fn read_latest(
-    archive: &Archive,
-    plan: Plan<'_>,
-    builder: &DataDirBuilder,
-    cluster: ClusterId,
-) -> Result<Option<Arc<Auth>>, CommandError> {
-    let source = last_successor(archive, plan.catalog).cluster();
-    let is_same_cluster = source == plan.catalog.cluster();
-    if is_same_cluster && plan.point == RestorePoint::Latest {
-        return Ok(None);
-    }
-    let catalogs = archive.catalogs();
-    let latest = Plan::new(archive, catalogs, Some(source), RestorePoint::Latest)?;
-    if is_same_cluster && !may_have_changed(archive, plan, latest).await? {
-        return Ok(None);
-    }
-    // Only a replay shows which commands were refused. Its store is closed before it is removed.
-    let replayed = replay_to_point(archive, latest, &builder.data, cluster).await;
-    let auth = replayed.map(|(chain, _)| Arc::clone(chain.replay.store().machine().auth()));
-    builder.clear().io_context(builder.data.display())?;
-    auth.map(Some)
+/// Returns the error for a later backup that cannot be read.
+pub(super) fn unknown_error(point: RestorePoint, error: &CommandError) -> CommandError {
+    let cause = error.message();
+    let message = format!("cannot tell whether users or roles changed after {point}: {cause}");
+    CommandError::new(error.code, message).hint(
+        "make the later backup readable, as with --identity, or pass --users then and repeat any \
+         later change of access, encryption or audit",
+    )
 }
 
-/// Returns the backup of the cluster that has finally replaced that of `catalog`, or `catalog`.
-pub(super) fn last_successor<'a>(archive: &'a Archive, catalog: &'a Catalog) -> &'a Catalog {
-    let is_final = |it: &Catalog| it.has_replaced(catalog) && archive.successor_of(it).is_none();
-    let successors = archive.catalogs().iter().filter(|it| is_final(it));
-    // Two restores of one backup have the same ancestors, and the later one has higher revisions.
-    let last = successors.max_by_key(|it| it.ranges().last().map(|range| range.last.revision));
-    last.unwrap_or(catalog)
-}
-
-/// Spares the second replay if both start from one snapshot, and no later entry concerns users.
-async fn may_have_changed(
-    archive: &Archive,
-    mut plan: Plan<'_>,
-    latest: Plan<'_>,
-) -> Result<bool, CommandError> {
-    if let RestorePoint::Time(time_us) = plan.point {
-        start_before(archive, &mut plan, time_us).await?;
-    }
-    if plan.snapshot != latest.snapshot {
-        return Ok(true);
-    }
-    let log = plan.catalog.segments_after(plan.snapshot.name.point.index);
-    let mut segments = std::pin::pin!(archive.read_segments(log.copied()));
-    while let Some((_object, segment)) = segments.next().await {
-        for entry in &segment?.entries {
-            let (id, payload) = (entry.id, entry.payload.clone());
-            let commands = Replay::commands(&LogEntry { id, payload });
-            if commands.iter().any(|it| matches!(it, Command::Auth(_))) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
-}
-
-/// Returns the users and roles that replace those of `then`, if any.
-pub(super) fn choose(
-    choice: Option<UserChoice>,
+/// Fails with a list of the differences, if there are any.
+pub(super) fn check_equal(
     point: RestorePoint,
     then: &Auth,
-    latest: Result<Option<Arc<Auth>>, CommandError>,
-) -> Result<Option<Arc<Auth>>, CommandError> {
-    let latest = latest.map_err(|error| {
-        let cause = error.message();
-        let message = format!("cannot tell whether users or roles changed after {point}: {cause}");
-        CommandError::new(error.code, message).hint(
-            "make the later backup readable, or pass --users then and repeat any later removal \
-             of access",
-        )
-    })?;
-    let differences = latest.as_ref().map(|it| differences(then, it));
-    let differences = differences.unwrap_or_default();
-    if choice == Some(UserChoice::Latest) || differences.is_empty() {
-        return Ok(latest);
+    latest: &Auth,
+) -> Result<(), CommandError> {
+    let differences = differences(then, latest);
+    if differences.is_empty() {
+        return Ok(());
     }
     let mut lines: Vec<_> = differences.iter().take(LISTED_MAX).cloned().collect();
     if differences.len() > LISTED_MAX {

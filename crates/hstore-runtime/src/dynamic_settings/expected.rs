@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use hstore_core::machine::Machine;
 use hstore_core::options::{Options, RESTORED_FROM, SetOption};
 
-use super::options::{BACKUP, OFF};
+use super::options::{AUDIT_PREFIXES, AUDIT_READ_PREFIXES, BACKUP, BACKUP_RECIPIENTS, OFF};
 
 /// The option with the location of the backup that a restore has turned off.
 const STOPPED_BACKUP: &str = "stopped-backup";
@@ -56,6 +56,24 @@ pub fn stop_backup(machine: &mut Machine) -> Option<String> {
     machine.clear_option(&unset_marker(BACKUP.name));
     machine.set_initial_option(STOPPED_BACKUP, location.clone());
     Some(location)
+}
+
+/// Gives a restored state the encryption and the audit that were turned on only `later`. Returns
+/// the names of those settings.
+pub fn keep_protections(machine: &mut Machine, later: &Options) -> Vec<&'static str> {
+    let mut kept = Vec::new();
+    for name in [
+        BACKUP_RECIPIENTS.name,
+        AUDIT_PREFIXES.name,
+        AUDIT_READ_PREFIXES.name,
+    ] {
+        let is_off = machine.options().get(name).is_none_or(|it| it == OFF);
+        if let Some(value) = later.get(name).filter(|it| is_off && *it != OFF) {
+            machine.set_initial_option(name, value.to_owned());
+            kept.push(name);
+        }
+    }
+    kept
 }
 
 /// Returns the changes that give a new cluster its initial `values`.

@@ -158,6 +158,7 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
             "leases": restored.leases,
             "former_cluster_id": restored.former_cluster.to_string(),
             "former_backup": restored.former_backup,
+            "later_settings": restored.later_settings,
             "needs_tls": restored.needs_tls,
         }));
         return;
@@ -184,6 +185,11 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
         output::eprint_line(
             "  note    root has no password, so start with TLS or --root-password-file; clients need new certificates",
         );
+    }
+    for name in &restored.later_settings {
+        output::eprint_line(format_args!(
+            "  kept    {name}, which was set after this point"
+        ));
     }
     if let Some(target) = &restored.former_backup {
         output::eprint_line(format_args!(

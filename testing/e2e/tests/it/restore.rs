@@ -179,3 +179,21 @@ fn deletion_in_a_successor_needs_a_choice_too() {
     r2.cli("--user intruder:pw get app/a")
         .failed(6, "auth_failed");
 }
+
+#[test]
+fn protection_from_after_the_point_is_kept() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    enable_backup(&world, &node);
+    let good = node.put("a", "1");
+    node.put("a", "2");
+    node.cli("config set audit-read-prefixes secrets/").ok();
+    await_archived(&world, node.put("a", "3"));
+    node.kill();
+    let restore = format!("restore archive --name r1 --data data-r1 --to-revision {good}");
+    world
+        .server(restore)
+        .stderr_has("kept    audit-read-prefixes");
+    let setting = world.start("r1", "").cli("config get audit-read-prefixes");
+    assert_contains(&setting.ok(), "secrets/");
+}
