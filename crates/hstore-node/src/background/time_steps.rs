@@ -31,7 +31,7 @@ pub(crate) async fn run(consensus: Consensus) {
         let was_down = logged_term != term
             && store.is_time_uncertain().is_some()
             && store.time_deviation_ms(now.now_ms(), lease) > DOWNTIME_MS_MIN;
-        let has_stepped = clock.has_stepped() || clock.former_time_ms(store).is_some();
+        let has_stepped = clock.has_stepped() || clock.former_time_ms(store, lease).is_some();
         let is_due = is_outdated || now.is_agreed && (was_down || has_stepped);
         if is_due && store.stamp_clock().is_some() && consensus.leads_quorum() {
             let is_logged = consensus.propose(Vec::new(), None).await.is_ok();
@@ -45,7 +45,8 @@ pub(crate) async fn save_anchors(consensus: Consensus, files: Arc<MetadataFiles>
     let (clock, timing) = (consensus.cluster_clock(), consensus.timing());
     let mut saved = None::<Anchor>;
     loop {
-        if let Some(anchor) = clock.anchor(consensus.store(), &boot_id)
+        let lease = consensus.lease_clock().now();
+        if let Some(anchor) = clock.anchor(consensus.store(), lease, &boot_id)
             && saved.as_ref().is_none_or(|it| it.is_outdated_by(&anchor))
         {
             files.save_anchor(anchor.clone()).await;

@@ -5,6 +5,7 @@
 //! the former clock, which records the downtime, and the next entry records the step.
 
 use hstore_core::clock_history::STEP_MIN_MS;
+use hstore_core::id::LeaseTime;
 use hstore_storage::store::Store;
 
 use super::ClusterClock;
@@ -20,6 +21,9 @@ pub(crate) struct Anchor {
     /// The log's time minus its lease time. Once that changes, the log has moved past the anchor.
     #[prost(sint64, tag = "3")]
     log_offset_ms: i64,
+    /// The lease time of the last applied entry.
+    #[prost(uint64, tag = "4")]
+    applied_lease_ms: u64,
 }
 
 impl Anchor {
@@ -33,18 +37,29 @@ impl Anchor {
     }
 }
 
+/// The anchor of the previous process, until the log shows any step since then.
+pub(super) struct Resumed {
+    anchor: Anchor,
+    /// The lease time of the entry that this node has dated by the former clock.
+    stamped_at: Option<LeaseTime>,
+}
+
 impl ClusterClock {
     /// Continues from the anchor of an earlier process, unless the host has rebooted since.
     pub(crate) fn resume(&self, anchor: Anchor, boot_id: &str) {
-        self.state.lock().resumed = (anchor.boot_id == boot_id).then_some(anchor);
+        self.state.lock().resumed = (anchor.boot_id == boot_id).then_some(Resumed {
+            anchor,
+            stamped_at: None,
+        });
     }
 
     /// Returns the current anchor, unless the time is not agreed or the log lacks a step.
-    pub(crate) fn anchor(&self, store: &Store, boot_id: &str) -> Option<Anchor> {
-        if self.former_time_ms(store).is_some() {
+    pub(crate) fn anchor(&self, store: &Store, lease: LeaseTime, boot_id: &str) -> Option<Anchor> {
+        if self.former_time_ms(store, lease).is_some() {
             return None;
         }
         let log_offset_ms = store.time_offset_ms()?;
+        let LeaseTime(applied_lease_ms) = store.lease_clock().0;
         let mut state = self.state.lock();
         let time = state.update(self.node, self.local());
         if !time.is_agreed || state.has_stepped || state.resumed.is_some() {
@@ -54,36 +69,46 @@ impl ClusterClock {
             boot_id: boot_id.to_owned(),
             clock_offset_us: state.agreement?.offset_us,
             log_offset_ms,
+            applied_lease_ms,
         })
     }
 
-    /// Returns the time by the clock from before the stop, if that has stepped and no leader has
-    /// logged the downtime yet.
-    pub(crate) fn former_time_ms(&self, store: &Store) -> Option<u64> {
+    /// Returns the time by the clock from before the stop, if that has stepped and the applied log
+    /// does not show it yet. `lease` is the current lease time.
+    pub(crate) fn former_time_ms(&self, store: &Store, lease: LeaseTime) -> Option<u64> {
         // Every proposal passes here, and must not wait for the store.
         self.state.lock().resumed.as_ref()?;
+        let applied = store.lease_clock().0;
         let log_offset_ms = store.time_offset_ms();
         let (mut state, local) = (self.state.lock(), self.local());
         if !state.update(self.node, local).is_agreed {
             return None;
         }
-        let (anchor, agreement) = state.resumed.as_ref().zip(state.agreement)?;
-        let former_us = anchor.clock_offset_us;
-        let has_stepped = former_us.abs_diff(agreement.offset_us) / 1000 > STEP_MIN_MS;
-        let is_unlogged =
-            log_offset_ms.is_some_and(|it| it.abs_diff(anchor.log_offset_ms) <= STEP_MIN_MS);
-        if !has_stepped || !is_unlogged {
-            state.resumed = None;
-            return None;
+        let (Resumed { anchor, stamped_at }, agreement) =
+            state.resumed.as_ref().zip(state.agreement)?;
+        // After a crash, the store first applies earlier entries again.
+        let log_offset_ms = log_offset_ms.filter(|_| applied.0 >= anchor.applied_lease_ms)?;
+        let former_ms = local.time(anchor.clock_offset_us).as_millis() as u64;
+        let step_ms = anchor.clock_offset_us.abs_diff(agreement.offset_us) / 1000;
+
+        let lacks_downtime = log_offset_ms.abs_diff(anchor.log_offset_ms) <= STEP_MIN_MS;
+        let log_ms = lease.0.saturating_add_signed(log_offset_ms);
+        let lacks_only_step = log_ms.abs_diff(former_ms) <= STEP_MIN_MS;
+        // A step back that equals the downtime leaves the log's offset as it was.
+        let is_logged = stamped_at.is_some_and(|it| applied > it);
+        if step_ms > STEP_MIN_MS && (lacks_downtime || lacks_only_step) && !is_logged {
+            return Some(former_ms);
         }
-        Some(local.time(former_us).as_millis() as u64)
+        state.resumed = None;
+        None
     }
 
-    /// Like [`ClusterClock::former_time_ms`], for an entry. The stamp after it shows the step.
-    pub(crate) fn stamp_former_time(&self, store: &Store) -> Option<u64> {
-        let time_ms = self.former_time_ms(store)?;
+    /// Returns [`ClusterClock::former_time_ms`] once, for an entry. The next stamp shows the step.
+    pub(crate) fn stamp_former_time(&self, store: &Store, lease: LeaseTime) -> Option<u64> {
+        let time_ms = self.former_time_ms(store, lease)?;
         let mut state = self.state.lock();
-        state.resumed.take()?;
+        let resumed = state.resumed.as_mut();
+        resumed.filter(|it| it.stamped_at.is_none())?.stamped_at = Some(lease);
         state.has_stepped = true;
         Some(time_ms)
     }

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use self::agreement::{Offset, agree};
 pub(crate) use self::anchor::Anchor;
+use self::anchor::Resumed;
 pub(crate) use self::reading::ClockReading;
 pub use self::reading::add_clock_to_note;
 use crate::env::WallClock;
@@ -95,8 +96,7 @@ struct State {
     doubtful_until_ms: u64,
     /// When the voters last disagreed. This node's own clock may have been the wrong one.
     disputed_at_us: Option<i64>,
-    /// The anchor of the previous process, until the log shows any step since then.
-    resumed: Option<Anchor>,
+    resumed: Option<Resumed>,
 }
 
 /// A node's view of the cluster's time. Times in microseconds are on the steady clock, and offsets

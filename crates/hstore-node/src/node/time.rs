@@ -110,7 +110,8 @@ impl Node {
     /// Returns the history up to `now`, which includes a step that is not logged yet.
     fn clock_history(&self, now: ClusterTime) -> ClockHistory {
         let (clock, store) = (self.shared.consensus.cluster_clock(), self.shared.store());
-        let former_ms = clock.former_time_ms(store);
+        let lease = self.running_time();
+        let former_ms = clock.former_time_ms(store, lease);
         let status = if !now.is_known {
             TimeStatus::Uncertain
         } else if clock.has_stepped() || former_ms.is_some() {
@@ -119,7 +120,7 @@ impl Node {
             TimeStatus::Agreed
         };
         let (ms, status) = (now.now_ms(), Some(status));
-        let (time, lease) = (WallTime { ms, status }, self.running_time());
+        let time = WallTime { ms, status };
         let Some(ms) = former_ms else {
             return store.clock_history_until(time, lease);
         };

@@ -283,16 +283,18 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
-        if let Some(ms) = self.cluster_clock.stamp_former_time(&self.store) {
+        let mut lease = self.clock.stamp();
+        if let Some(ms) = self.cluster_clock.stamp_former_time(&self.store, lease) {
             // This entry separates the downtime from the step, which the next one records.
             let status = Some(TimeStatus::Agreed);
             let time = Some(WallTime { ms, status });
-            let payload = codec::encode_batch(self.clock.stamp(), time, Vec::new());
+            let payload = codec::encode_batch(lease, time, Vec::new());
             if self.raft.write(payload).with_leader(leader).await.is_err() {
                 return Err(ProposeError::NotProposed);
             }
+            lease = self.clock.stamp();
         }
-        let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time(), proposals);
+        let mut payload = codec::encode_batch(lease, self.wall_time(), proposals);
         payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);
