@@ -81,7 +81,8 @@ impl ClusterClock {
         let applied = store.lease_clock().0;
         let log_offset_ms = store.time_offset_ms();
         let (mut state, local) = (self.state.lock(), self.local());
-        if !state.update(self.node, local).is_agreed {
+        let time = state.update(self.node, local);
+        if !time.is_known {
             return None;
         }
         let (Resumed { anchor, stamped_at }, agreement) =
@@ -99,17 +100,20 @@ impl ClusterClock {
         if step_ms > STEP_MIN_MS && (lacks_downtime || lacks_only_step) && !is_logged {
             return Some(former_ms);
         }
-        state.resumed = None;
+        if time.is_agreed {
+            state.resumed = None;
+        }
         None
     }
 
-    /// Returns [`ClusterClock::former_time_ms`] once, for an entry. The next stamp shows the step.
-    pub(crate) fn stamp_former_time(&self, store: &Store, lease: LeaseTime) -> Option<u64> {
-        let time_ms = self.former_time_ms(store, lease)?;
+    /// Returns true once, for the caller that logs the entry by the former clock at `lease`.
+    pub(crate) fn claim_former_entry(&self, lease: LeaseTime) -> bool {
         let mut state = self.state.lock();
-        let resumed = state.resumed.as_mut();
-        resumed.filter(|it| it.stamped_at.is_none())?.stamped_at = Some(lease);
-        state.has_stepped = true;
-        Some(time_ms)
+        let unclaimed = state.resumed.as_mut().filter(|it| it.stamped_at.is_none());
+        let Some(resumed) = unclaimed else {
+            return false;
+        };
+        resumed.stamped_at = Some(lease);
+        true
     }
 }
