@@ -297,6 +297,15 @@ fn clock_history_lets_stamps_decrease_and_is_encoded_with_the_state() {
 }
 
 #[test]
+fn revision_gaps_are_encoded_with_the_state() {
+    let machine = Machine::default().into_new_cluster(1000, false).unwrap();
+    let encoded = machine.encode_state();
+    golden::check("gap_state.txt", [golden::line("state", &encoded)]);
+    let decoded = Machine::decode_state(encoded).unwrap();
+    assert_eq!(decoded.revision_gaps(), machine.revision_gaps());
+}
+
+#[test]
 fn state_encoding_and_hash_are_stable() {
     let machine = machine();
     let encoded = machine.encode_state();
@@ -307,7 +316,7 @@ fn state_encoding_and_hash_are_stable() {
     assert_eq!(decoded.compacted(), machine.compacted());
     let decode = |bytes| Machine::decode_state(bytes).map(|machine| machine.encode_state());
     let mut upgraded = machine.clone();
-    for version in [2, 3, 4, 5, 6] {
+    for version in [2, 3, 4, 5, 6, 7] {
         upgraded.raise_cluster_version(ClusterVersion(version.into()));
         assert_eq!(
             upgraded.encode_state(),

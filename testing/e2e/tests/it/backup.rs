@@ -36,7 +36,7 @@ fn restored_backup_forms_a_cluster_that_nodes_can_join() {
 
     let output = world.server("restore saved --data-dir data-r1 --name r1 --output json");
     let output = output.json();
-    assert_eq!(output["revision"], status["revision"]);
+    assert_eq!(output["source_revision"], status["revision"]);
     let one = world.start("r1", "");
     let two = world.join("r2", &one, "");
     one.await_voters(2);
@@ -47,9 +47,9 @@ fn restored_backup_forms_a_cluster_that_nodes_can_join() {
     assert_eq!(lease["ttl"], 3600);
     assert_eq!(lease["keys"][0]["key"], "leased");
     assert!(lease["remaining"].as_u64().unwrap() > 3400, "{lease}");
-    // Revisions continue from the backup, and history since the compaction is preserved.
+    // Revisions continue after the gap, and history since the compaction is preserved.
     let next = two.put("next", "one");
-    assert_eq!(next, status["revision"].as_i64().unwrap() + 1);
+    assert_eq!(next, output["revision"].as_i64().unwrap() + 1);
     let old = one.cli("get key/00 --rev 152 --output json").json();
     assert_eq!(old["mod_revision"], 152);
     one.cli("get key/00 --rev 149").failed(1, "compacted");

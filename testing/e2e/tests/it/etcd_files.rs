@@ -124,7 +124,9 @@ fn assert_populated(release: &Release, world: &World, address: &str) {
 
 fn restore_and_start(world: &World, file: &str, name: &str) -> Node {
     world
-        .server(format!("restore {file} --data data-{name} --name {name}"))
+        .server(format!(
+            "restore {file} --data data-{name} --name {name} --bump-revision 0"
+        ))
         .ok();
     world.start(name, "")
 }
@@ -189,6 +191,25 @@ fn data_moves_from_the_etcd_on_path_and_back() {
 #[test]
 fn data_moves_from_etcd_3_5_and_back() {
     assert_round_trip(&require!(Release::v3_5()));
+}
+
+#[test]
+fn etcd_refuses_the_revisions_that_a_restore_has_skipped() {
+    let release = require!(Release::v3_5());
+    let world = World::new();
+    let source = world.start("n1", "");
+    source.put("k", "v");
+    source.cli("snapshot save first.db --format etcd").ok();
+    world
+        .server("restore first.db --data data-n2 --name n2")
+        .ok();
+    let node = world.start("n2", "");
+    assert_eq!(node.cli("get k --rev 2 -o raw").ok(), "v");
+    node.cli("snapshot save second.db --format etcd").ok();
+    let etcd = release.restore(&world, "second.db", "back");
+    assert_contains(&release.ctl(&world, &etcd.address, "get k").ok(), "v");
+    let skipped = release.ctl(&world, &etcd.address, "get k --rev 3");
+    skipped.stderr_has("compacted");
 }
 
 #[test]

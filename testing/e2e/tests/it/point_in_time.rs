@@ -222,7 +222,7 @@ fn random_points_under_load_and_leader_kills_match_the_history() {
             1 => (to_time(rng.random_range(from_us..to_us)), from..=to),
             _ => (format!("--to-revision {revision}"), revision..=revision),
         };
-        let node = restore(&world, "r1", &flags);
+        let node = restore(&world, "r1", &format!("{flags} --bump-revision 0"));
         let (revision, state) = read_state(&node);
         assert!(expected.contains(&revision), "{flags} gave {revision}");
         assert_eq!(state, history.state_at(revision), "{flags}");
@@ -259,14 +259,22 @@ fn leases_users_and_functions_are_restored_as_of_the_point() {
     await_archived(&world, node.put("app/key", "new"));
     node.kill();
 
-    let early = restore(&world, "r1", &before_users);
+    let early = restore(
+        &world,
+        "r1",
+        &format!("{before_users} --users then --bump-revision 0"),
+    );
     assert_eq!(read_state(&early).0, revision);
     assert_eq!(early.cli("user list").ok(), "");
     early.cli("lease show a").ok();
     early.cli("lease show b").failed(3, "lease_not_found");
     assert!(!early.cli("function list").ok().contains("counter"));
 
-    let exact = restore(&world, "r2", &format!("--to-revision {revision}"));
+    let exact = restore(
+        &world,
+        "r2",
+        &format!("--to-revision {revision} --users then"),
+    );
     exact.cli("get app/key").failed(6, "user_empty");
     let value = exact.cli("--user worker:secret get app/key");
     assert_eq!(value.ok(), "old\n");
@@ -378,7 +386,8 @@ fn damaged_missing_and_foreign_objects_are_named() {
         let restored = world.server(format!("restore archive --data data-r1 {flags}"));
         restored.failed(exit, "available: revisions 1 to 2,");
     }
-    assert_eq!(restore(&world, "r1", "--to-revision 2").get("key"), "a");
+    let before_the_gap = restore(&world, "r1", "--to-revision 2 --users then");
+    assert_eq!(before_the_gap.get("key"), "a");
     let empty = world.server("backup list data-n1");
     empty.failed(1, "data-n1 holds no backup");
 }
