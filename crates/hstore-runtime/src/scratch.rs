@@ -6,10 +6,14 @@
 //! - While its process lives, a directory is locked or empty.
 //! - Only an unlocked directory of the same user counts as abandoned.
 
+use std::env;
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hstore_malloc::{Disposition, disposition};
@@ -21,6 +25,9 @@ use signal_hook::consts::signal::{
 use signal_hook::iterator::Signals;
 
 const NAME_PREFIX: &str = "hstore-rehearsal-";
+
+/// The variable that passes a signal's number to [`finish_interrupted`].
+const INTERRUPTED_BY: &str = "_HSTORE_INTERRUPTED_BY";
 
 /// The signals that end a process. `SIGPIPE` and `SIGXFSZ` only make a write fail here.
 const FATAL_SIGNALS: [i32; 11] = [
@@ -82,7 +89,7 @@ pub fn remove_abandoned(parent: &Path) {
     let entries = fs::read_dir(parent.join(".")).into_iter().flatten();
     for entry in entries.flatten() {
         let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with(NAME_PREFIX)
+        if is_scratch_name(&entry.file_name())
             && entry
                 .metadata()
                 .is_ok_and(|it| it.is_dir() && it.uid() == user)
@@ -96,7 +103,8 @@ pub fn remove_abandoned(parent: &Path) {
 }
 
 /// Makes a fatal signal remove the directories, and exit with 128 plus its number. A thread of its
-/// own does that, because the command may be busy, or blocked on a full pipe.
+/// own does that, because the command may be busy, or blocked on a full pipe. The program must
+/// call [`finish_interrupted`] when it starts.
 pub fn remove_on_signal() -> Result<(), CommandError> {
     let failure = |error| command_error!(Internal, "cannot install signal handlers: {error}");
     // A handler would undo `nohup`.
@@ -108,11 +116,34 @@ pub fn remove_on_signal() -> Result<(), CommandError> {
             for path in in_use.iter() {
                 remove(path);
             }
+            // Another thread may create a directory again until it stops, which `exec` enforces.
+            if let Ok(program) = env::current_exe() {
+                let mut command = Command::new(program);
+                command.env(INTERRUPTED_BY, signal.to_string());
+                let _failure = command.args(in_use.iter()).exec();
+            }
             signal_hook::low_level::exit(128 + signal);
         }
     };
     let thread = std::thread::Builder::new().name("cleanup".to_owned());
     thread.spawn(wait).map(drop).map_err(failure)
+}
+
+/// Completes the removal and exits, if [`remove_on_signal`] has started this program for that.
+pub fn finish_interrupted() {
+    let signal = env::var(INTERRUPTED_BY).ok();
+    if let Some(signal) = signal.and_then(|it| it.parse::<i32>().ok()) {
+        for path in env::args_os().skip(1).map(PathBuf::from) {
+            if path.file_name().is_some_and(is_scratch_name) {
+                remove(&path);
+            }
+        }
+        signal_hook::low_level::exit(128 + signal);
+    }
+}
+
+fn is_scratch_name(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(NAME_PREFIX.as_bytes())
 }
 
 fn in_use() -> MutexGuard<'static, Vec<PathBuf>> {

@@ -31,6 +31,7 @@ const _: () = assert!(!hstore_core::injected_bugs::BUILT_IN);
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
+    hstore_runtime::scratch::finish_interrupted();
     if let Err(error) = arguments::hide_secrets() {
         error.print(false);
         return error.exit.into();
