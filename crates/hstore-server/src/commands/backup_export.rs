@@ -14,6 +14,7 @@ use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
 use serde_json::json;
 
 use super::backup::{SCRATCH_HINT, is_about_scratch, is_url, open_archive, plan_point};
+use super::restore_etcd;
 use crate::args::{BackupExport, Output};
 
 pub(super) async fn run(args: &BackupExport, output: Output) -> Result<Exit, CommandError> {
@@ -55,7 +56,10 @@ async fn export(args: &BackupExport, output: Output) -> Result<(), ExportStop> {
             .to_string()
     } else {
         let pairs = count(pairs, "key");
-        format!("exported {pairs} at revision {revision} of cluster {cluster}")
+        // etcd's files have no cluster ID.
+        let origin = (cluster.0 != 0).then(|| format!(" of cluster {cluster}"));
+        let origin = origin.unwrap_or_default();
+        format!("exported {pairs} at revision {revision}{origin}")
     };
     if args.options.file.is_some() {
         output::print_line(summary);
@@ -95,7 +99,10 @@ async fn write(
 }
 
 async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandError> {
-    let source = &args.source;
+    let converted = restore_etcd::is_etcd(&args.source)
+        .then(|| restore_etcd::convert(&args.source, &scratch.join("etcd")))
+        .transpose()?;
+    let source = converted.as_ref().unwrap_or(&args.source);
     let identities = Identities::read(&args.keys.identity)?;
     if source.is_dir() || is_url(source) {
         let archive = open_archive(source).await?.with_identities(identities);
@@ -105,7 +112,7 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
     let file = SnapshotFile::open_with(source, &identities)?;
     let cluster = file.read()?.header().cluster_id;
     if args.point.source_cluster.is_some_and(|id| id != cluster) {
-        let source = source.display();
+        let source = args.source.display();
         let error = command_error!(
             InvalidArgument,
             "{source} is a snapshot of cluster {cluster}"

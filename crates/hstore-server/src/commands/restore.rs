@@ -11,7 +11,6 @@ use hstore_backup::restore::{
 use hstore_core::auth::PasswordHash;
 use hstore_core::id::Revision;
 use hstore_encryption::Identities;
-use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::owner::start_hint;
 use hstore_term::phrase::count;
@@ -45,7 +44,7 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
             "note: the --initial flags are ignored here; start the member with its usual flags",
         );
     }
-    let is_etcd = restore_etcd::is_etcd_file(source) || is_etcd_directory(source);
+    let is_etcd = restore_etcd::is_etcd(source);
     if !is_etcd && (source.is_dir() || is_url(source)) {
         let archive = open_archive(source).await?.with_identities(identities);
         let plan = plan_point(&archive, &restore.point)?;
@@ -82,8 +81,8 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
 fn single_state_error(file: &Path, content: &str) -> CommandError {
     let file = file.display();
     command_error!(InvalidArgument, "{file} holds a single state: {content}").hint(
-        "omit --to-revision, --to-time, --source-cluster and --users, or restore from a continuous \
-         backup",
+        "omit --to-revision, --to-time, --source-cluster and --users latest, or restore from a \
+         continuous backup",
     )
 }
 
@@ -193,7 +192,8 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
     }
     if let Some(target) = &restored.former_backup {
         output::eprint_line(format_args!(
-            "  backup  is off; to enable it: hstore-server config set backup '{}' --cluster {}",
+            "  backup  is off, unless you start with HSTORE_BACKUP; to enable it: \
+             hstore-server config set backup '{}' --cluster {}",
             target.replace('\'', r"'\''"),
             builder.cluster_name
         ));

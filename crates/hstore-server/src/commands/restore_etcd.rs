@@ -2,17 +2,21 @@
 //!
 //! The whole file is verified before anything is written.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use hstore_backup::restore::{Newest, bump_error};
 use hstore_core::auth::{PasswordHash, TokenKey};
-use hstore_core::id::{LogIndex, Revision};
-use hstore_etcd_snapshot::{Contents, Error, EtcdDirectory, EtcdSnapshot};
+use hstore_core::id::{ClusterId, LogId, LogIndex, NodeId, Revision, Term};
+use hstore_core::membership::Membership;
+use hstore_etcd_snapshot::{
+    Contents, Error, EtcdDirectory, EtcdSnapshot, is_etcd_directory, is_etcd_file,
+};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::owner::start_hint;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
-use hstore_storage::store::{self, StoreError};
+use hstore_storage::store::{self, NewCluster, StoreError};
 use hstore_term::phrase::count;
 use hstore_term::progress::Progress;
 use hstore_term::{CommandError, Exit, output};
@@ -20,8 +24,40 @@ use serde_json::json;
 
 use crate::args::{Output, Restore};
 
-pub(super) fn is_etcd_file(path: &Path) -> bool {
-    hstore_etcd_snapshot::is_etcd_file(&OsDisk::new(), path)
+/// Returns whether `path` is a snapshot or a data directory of etcd.
+pub(super) fn is_etcd(path: &Path) -> bool {
+    is_etcd_file(&OsDisk::new(), path) || is_etcd_directory(path)
+}
+
+fn open(path: &Path) -> Result<EtcdSnapshot, CommandError> {
+    let mut progress = progress_printer();
+    let snapshot = if path.is_dir() {
+        EtcdDirectory::open(path, None, &mut progress)
+            .and_then(|it| it.replay(rand::random(), &mut progress))
+    } else {
+        EtcdSnapshot::open(&OsDisk::new(), path, &mut progress)
+    };
+    snapshot.map_err(file_error)
+}
+
+/// Writes etcd's data as a snapshot file of hstore in `dir`, and returns the file.
+pub(super) fn convert(path: &Path, dir: &Path) -> Result<PathBuf, CommandError> {
+    let snapshot = open(path)?;
+    let key = TokenKey(rand::random());
+    let (machine, _about_users) = snapshot.machine(key).map_err(file_error)?;
+    let last = LogId {
+        term: Term(0),
+        leader: NodeId(0),
+        index: LogIndex(1),
+    };
+    let cluster = NewCluster {
+        cluster_id: ClusterId(0),
+        last,
+        membership: Membership::default(),
+    };
+    let (disk, mut progress) = (Arc::new(OsDisk::new()), progress_printer());
+    let written = snapshot.restore(disk, dir, &cluster, &machine, &mut progress);
+    written.map_err(file_error)
 }
 
 pub(super) fn run(
@@ -32,13 +68,7 @@ pub(super) fn run(
 ) -> Result<Exit, CommandError> {
     let disk = OsDisk::new();
     let mut progress = progress_printer();
-    let snapshot = if path.is_dir() {
-        EtcdDirectory::open(path, None, &mut progress)
-            .and_then(|it| it.replay(rand::random(), &mut progress))
-    } else {
-        EtcdSnapshot::open(&disk, path, &mut progress)
-    };
-    let snapshot = snapshot.map_err(file_error)?;
+    let snapshot = open(path)?;
     let contents = snapshot.contents();
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;

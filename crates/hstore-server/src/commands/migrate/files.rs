@@ -10,7 +10,7 @@ use hstore_term::{CommandError, Exit, command_error, escape, output};
 use serde_json::json;
 
 use crate::args::Output;
-use crate::commands::restore_etcd::{file_error, is_etcd_file, progress_printer};
+use crate::commands::restore_etcd::{file_error, is_etcd, progress_printer};
 use crate::serve::{EtcdData, has_state};
 
 const SOURCE_HINT: &str =
@@ -45,7 +45,7 @@ pub(super) fn run(
             &warnings,
             output,
         );
-    } else if is_etcd_file(source) {
+    } else if is_etcd(source) {
         let snapshot = EtcdSnapshot::open(&OsDisk::new(), source, &mut progress_printer())
             .map_err(file_error)?;
         let (_machine, warnings) = snapshot
