@@ -3,9 +3,10 @@
 use std::fmt::Display;
 
 use hstore_core::error::ErrorCode;
+use hstore_core::outcome::Refusal;
 use hstore_core::validate::Violation;
 use hstore_doctor::Takeover;
-use hstore_node::NodeError;
+use hstore_node::{Node, NodeError};
 use hstore_proto::convert::request::RequestError;
 use hstore_proto::{metadata, status};
 use tonic::body::Body;
@@ -103,6 +104,23 @@ pub(crate) fn too_many_connections() -> Status {
         "hstore: too many client connections",
         detail,
     )
+}
+
+/// Builds the status of a refused read, which tells a skipped revision from a compacted one.
+pub(crate) fn refused_read(node: &Node, refusal: &Refusal) -> Status {
+    if let Refusal::Compacted { compacted: end } = *refusal
+        && let restored = node.revision_gaps().original(end)
+        && restored < end
+        && node.status().store.compacted <= restored
+    {
+        let code = ErrorCode::Compacted;
+        let detail = format!(
+            "a restore has skipped the revisions between {restored} and {end}. Read at another \
+             revision, or at the current one"
+        );
+        return with_remedy(code, status::text(code), detail);
+    }
+    status::refused_command(refusal)
 }
 
 /// Builds a status whose `detail` has its own remedy, where the standard one for `code` would

@@ -115,6 +115,11 @@ pub(crate) fn needs(input: Input, command: &Command) -> Option<String> {
         Command::Lease(Lease::Show { .. } | Lease::List) => {
             Some("read permission on every key of each lease".to_owned())
         }
+        Command::Snapshot(Snapshot::Save {
+            plaintext: true, ..
+        }) => {
+            Some("the root role or, without backup-recipients, the hstore:backup role".to_owned())
+        }
         Command::Snapshot(Snapshot::Save { .. }) => {
             Some("the root role or the hstore:backup role".to_owned())
         }

@@ -20,6 +20,17 @@ pub const OPTION_VALUE_BYTES_MAX: usize = 4096;
 #[doc(hidden)]
 pub const RESTORED_FROM: &str = "restored-from";
 
+/// The option with the location of the backup that a restore has turned off.
+pub const STOPPED_BACKUP: &str = "stopped-backup";
+
+/// Precedes the name of a setting in the option that records its `config unset`.
+pub const UNSET_PREFIX: &str = "unset:";
+
+/// Returns whether the option `name` is a record that the cluster keeps, and not a setting.
+pub fn is_internal(name: &str) -> bool {
+    name == RESTORED_FROM || name == STOPPED_BACKUP || name.starts_with(UNSET_PREFIX)
+}
+
 /// The options that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {

@@ -15,6 +15,26 @@ pub const SKIP_TARGET_MAX: Revision = Revision(1 << 52);
 /// The most gaps in a history. A restore that would add another one compacts the history.
 pub(crate) const GAPS_MAX: usize = 64;
 
+/// The start of 2026 in microseconds since the Unix epoch. A late epoch keeps revisions short.
+const EPOCH_US: u64 = 1_767_225_600_000_000;
+
+/// Only a restore reaches this revision: writes would need a month at 400,000 per second.
+const RESTORED_MIN: Revision = Revision(1 << 40);
+
+/// Returns the first revision of a cluster that is restored at `now_us`, unless that time is
+/// implausible. It is the number of microseconds since an epoch, which no cluster's writes overtake.
+pub fn restored_at(now_us: u64) -> Option<Revision> {
+    let elapsed_us = now_us.checked_sub(EPOCH_US)? / 1000 * 1000;
+    let revision = Revision(elapsed_us.try_into().ok()?);
+    Some(revision).filter(|it| (RESTORED_MIN..=SKIP_TARGET_MAX).contains(it))
+}
+
+/// Returns a time by which the cluster at `revision` had been restored, if a restore has led there.
+/// It is late by a microsecond for each write since.
+pub fn restore_time_ms(revision: Revision) -> Option<u64> {
+    (revision >= RESTORED_MIN).then(|| (EPOCH_US + revision.0.unsigned_abs()) / 1000)
+}
+
 /// Skips the revisions between `after` and `end`, both exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
@@ -53,6 +73,14 @@ impl RevisionGaps {
     pub fn original(&self, revision: Revision) -> Revision {
         let gap = self.0.iter().find(|gap| gap.end == revision);
         gap.map_or(revision, |gap| gap.after)
+    }
+
+    /// Returns the revision of the last write up to `revision`.
+    pub fn last_write(&self, revision: Revision) -> Revision {
+        self.0.iter().rfold(revision, |revision, gap| {
+            let is_skipped_to = gap.after < revision && revision <= gap.end;
+            if is_skipped_to { gap.after } else { revision }
+        })
     }
 
     /// Counts the revisions that writes have made after `from`, up to and including `to`.
@@ -108,6 +136,8 @@ mod tests {
                 assert_eq!(gaps.advance(from, writes), Revision(expected), "{from}");
             }
         }
+        let last_writes = [3, 10, 11, 25, 30, 31].map(|it| gaps.last_write(Revision(it)).0);
+        assert_eq!(last_writes, [3, 3, 11, 12, 12, 31]);
         let readable = (1..=32).filter(|it| gaps.check(Revision(*it)).is_ok());
         let expected = [1, 2, 3, 10, 11, 12, 20, 30, 31, 32];
         assert_eq!(readable.collect::<Vec<_>>(), expected);

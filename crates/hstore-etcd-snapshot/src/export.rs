@@ -13,6 +13,7 @@ use bytes::Bytes;
 use hstore_core::auth::{PasswordHash, ROOT_USER};
 use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
+use hstore_core::options::is_internal;
 use hstore_core::record::{Meta, Position, Record};
 use hstore_storage::backup::{BackupSource, TRAILER_BYTES};
 use hstore_storage::snapshot::{SnapshotError, SnapshotReader};
@@ -94,7 +95,8 @@ impl Export {
         let settings = machine.settings().iter();
         let settings = settings.map(|(_node, setting)| setting.value.key().as_str());
         let mut names: BTreeSet<&str> = settings.collect();
-        names.extend(machine.options().iter().map(|(name, _)| name));
+        let options = machine.options().iter().map(|(name, _)| name);
+        names.extend(options.filter(|name| !is_internal(name)));
         if let Some(names) = listed(names) {
             warnings.push(format!("these settings are not saved: {names}"));
         }

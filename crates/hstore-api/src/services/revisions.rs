@@ -192,6 +192,13 @@ fn explain(refusal: TimeRefusal, time_ms: u64) -> Status {
                 format_millis(oldest)
             ),
         ),
+        TimeRefusal::Lost(revision) => refuse(
+            ErrorCode::Compacted,
+            format!(
+                "{time} lies between the restored revision {revision} and the restore, which may \
+                 have lost later writes; pass that revision, or use a backup"
+            ),
+        ),
         TimeRefusal::Ambiguous([first, last]) => refuse(
             ErrorCode::InvalidArgument,
             format!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use hstore_core::options::SetOption;
+use hstore_core::options::{SetOption, is_internal};
 use hstore_core::settings::{
     ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
     SettingsVersion,
@@ -21,7 +21,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_proto::status;
 use hstore_runtime::dynamic_settings;
-use hstore_runtime::dynamic_settings::expected::{is_internal, with_evidence};
+use hstore_runtime::dynamic_settings::expected::with_evidence;
 use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF, OPTIONS};
 use hstore_term::units::format_bytes;
 use tonic::{Request, Response, Status};

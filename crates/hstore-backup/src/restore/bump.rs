@@ -1,18 +1,14 @@
 //! Chooses the first revision of a restored or recovered cluster (ADR 0010).
 //!
 //! Two restores of one backup know nothing of each other, so only the time of day can order them.
-//! The revision is the number of microseconds since an epoch, which no cluster's writes overtake.
 
 use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
-use hstore_core::revision_gaps::SKIP_TARGET_MAX;
+use hstore_core::revision_gaps::{SKIP_TARGET_MAX, restored_at};
 use hstore_term::{CommandError, command_error};
 
 use super::timestamp;
 use crate::format::Point;
-
-/// The start of 2026 in microseconds since the Unix epoch. A late epoch keeps revisions short.
-const EPOCH_US: u64 = 1_767_225_600_000_000;
 
 /// How far this host's clock may be behind that of the old cluster.
 const SKEW_MAX_US: u64 = 60_000_000;
@@ -49,20 +45,17 @@ impl Newest {
 
     fn first_revision(self, now_us: u64) -> Result<Revision, CommandError> {
         let now = timestamp::format(now_us);
-        let elapsed_us = now_us.saturating_sub(EPOCH_US) / 1000 * 1000;
-        let revision = Revision(i64::try_from(elapsed_us).unwrap_or(i64::MAX));
-        let cause = if now_us.saturating_add(SKEW_MAX_US) < self.time_us {
-            let then = timestamp::format(self.time_us);
-            format!("this host's time, {now}, precedes the cluster's last time, {then}")
-        } else if elapsed_us == 0 || revision > SKIP_TARGET_MAX {
-            format!("this host's time, {now}, is implausible")
-        } else if revision <= self.revision {
-            let newest = self.revision;
-            format!(
-                "the time {now} gives revision {revision}, but the cluster had reached {newest}"
-            )
-        } else {
-            return Ok(revision);
+        let cause = match restored_at(now_us) {
+            _ if now_us.saturating_add(SKEW_MAX_US) < self.time_us => {
+                let then = timestamp::format(self.time_us);
+                format!("this host's time, {now}, precedes the cluster's last time, {then}")
+            }
+            None => format!("this host's time, {now}, is implausible"),
+            Some(revision) if revision <= self.revision => {
+                let newest = self.revision;
+                format!("the time {now} gives revision {revision}, but {newest} has been used")
+            }
+            Some(revision) => return Ok(revision),
         };
         Err(
             command_error!(InvalidArgument, "cannot choose an unused revision: {cause}").hint(
@@ -91,16 +84,17 @@ mod tests {
     #[test]
     fn first_revision_follows_the_clock_unless_the_data_contradicts_it() {
         let hour_us = 3_600_000_000;
-        let now_us = EPOCH_US + 24 * hour_us;
-        let today = Some(24 * hour_us as i64);
+        let epoch_us = timestamp::parse("2026-01-01T00:00:00Z", 0).unwrap();
+        let now_us = epoch_us + 1000 * hour_us;
+        let today = Some(1000 * hour_us as i64);
         for (revision, time_us, now_us, expected) in [
             (5, 0, now_us, today),
             (5, now_us + SKEW_MAX_US, now_us, today),
-            (23 * hour_us as i64, now_us, now_us, today),
-            (24 * hour_us as i64, now_us, now_us, None),
+            (999 * hour_us as i64, now_us, now_us, today),
+            (1000 * hour_us as i64, now_us, now_us, None),
             (5, now_us + hour_us, now_us, None),
             (5, 0, hour_us, None),
-            (5, 0, EPOCH_US + (1 << 53), None),
+            (5, 0, epoch_us + (1 << 53), None),
         ] {
             let revision = Revision(revision);
             let newest = Newest { revision, time_us };

@@ -110,7 +110,10 @@ impl<'a> Plan<'a> {
         };
         let (error, remedy) = match (&plans[..], cluster) {
             _ if candidates > 1 => (
-                command_error!(SeveralClusters, "several clusters in {source} have {point}"),
+                command_error!(
+                    SeveralClusters,
+                    "several clusters in {source} cover {point}"
+                ),
                 "choose one with --source-cluster ID",
             ),
             ([plan], None) if original_of(plan.catalog).is_some() => (

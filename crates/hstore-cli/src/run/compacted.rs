@@ -40,7 +40,7 @@ impl Point {
     fn cause(self, failure: &Failure) -> String {
         match self {
             Point::Revision(revision) => format!("revision {revision} has been compacted"),
-            Point::Time(_) => failure.to_string(),
+            Point::Time(_) => failure.to_string().trim_end_matches('.').to_owned(),
         }
     }
 }

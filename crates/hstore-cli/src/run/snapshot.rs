@@ -113,14 +113,13 @@ async fn start(
         let cause = match failure.code() {
             _ if options.serializable => return failure,
             // A node that names itself as the cause refuses a serializable snapshot too.
-            ErrorCode::NoQuorum if !failure.has_cause(Cause::Specific) => "no quorum".to_owned(),
-            ErrorCode::Timeout => failure.to_string(),
+            ErrorCode::NoQuorum if !failure.has_cause(Cause::Specific) => "no quorum",
+            ErrorCode::Timeout => "no response in time",
             _ => return failure,
         };
         let message = format!(
-            "cannot confirm that a node has every acknowledged write: {}. Pass the other members \
-             with --host, or use --serializable to save possibly stale data",
-            cause.trim_end_matches('.')
+            "cannot confirm that a node has every acknowledged write: {cause}. Pass all members \
+             with --host, or use --serializable to save possibly stale data"
         );
         Failure::with_code(failure.code(), message)
     })

@@ -7,6 +7,7 @@ use hstore_core::clock_history::{
     ClockHistory, Doubt, LogEnd, STEP_MIN_MS, TimeQuery, tolerance_ms,
 };
 use hstore_core::id::{LeaseTime, NodeId, Revision};
+use hstore_core::revision_gaps::restore_time_ms;
 use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_storage::store::{Selection, Store, StoreFault, TimeRefusal};
 use tokio::time::Instant;
@@ -15,6 +16,9 @@ use super::Node;
 use crate::client::ClientId;
 use crate::cluster_time::ClusterTime;
 use crate::error::NodeError;
+
+/// How far the clock that dated a restore may have been ahead of the cluster's.
+const RESTORE_SKEW_MS_MAX: u64 = 3_600_000;
 
 /// A search for the revision of a time.
 struct Search {
@@ -70,7 +74,15 @@ impl Node {
             .await
     }
 
-    /// Returns whether a revision with the stamp `stamp_ms` was surely made before a time.
+    /// Returns the time of the last restore, or 0. Only an explicit bump leads far into the future.
+    pub fn restored_ms(&self) -> u64 {
+        let is_plausible = |ms: &u64| *ms <= self.cluster_time().now_ms() + RESTORE_SKEW_MS_MAX;
+        let restored_ms = restore_time_ms(self.shared.store().revision());
+        restored_ms.filter(is_plausible).unwrap_or(0)
+    }
+
+    /// Returns whether a revision with the stamp `stamp_ms` was surely made before a time, and no
+    /// restore has followed that time.
     pub fn was_made_before(&self, revision: Revision, stamp_ms: u64, time_ms: u64) -> bool {
         let search = self.search(TimeQuery {
             time_ms: time_ms.saturating_sub(1),
@@ -79,7 +91,10 @@ impl Node {
         let time_of = |_revision| Ok::<_, std::convert::Infallible>(stamp_ms);
         let positions = revision.0..=revision.0;
         let Ok(candidates) = search.history.select(search.query, positions, time_of);
-        stamp_ms > 0 && !search.is_doubtful && candidates.first == revision.0
+        stamp_ms > 0
+            && !search.is_doubtful
+            && candidates.first == revision.0
+            && self.restored_ms() < time_ms
     }
 
     /// Returns the revisions in the history whose times are in doubt.

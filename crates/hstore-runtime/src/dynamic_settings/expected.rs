@@ -9,15 +9,9 @@
 use std::collections::BTreeMap;
 
 use hstore_core::machine::Machine;
-use hstore_core::options::{Options, RESTORED_FROM, SetOption};
+use hstore_core::options::{Options, STOPPED_BACKUP, SetOption, UNSET_PREFIX};
 
 use super::options::{AUDIT_PREFIXES, AUDIT_READ_PREFIXES, BACKUP, BACKUP_RECIPIENTS, OFF};
-
-/// The option with the location of the backup that a restore has turned off.
-const STOPPED_BACKUP: &str = "stopped-backup";
-
-/// Precedes the name of a setting in the option that records its `config unset`.
-const UNSET_PREFIX: &str = "unset:";
 
 /// A setting that the cluster lacks, although nobody has decided against it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,11 +107,6 @@ pub fn with_evidence(
     }
     changes.extend(evidence);
     changes
-}
-
-/// Returns whether the option `name` is a record that the cluster keeps, and not a setting.
-pub fn is_internal(name: &str) -> bool {
-    name == RESTORED_FROM || name == STOPPED_BACKUP || name.starts_with(UNSET_PREFIX)
 }
 
 fn unset_marker(name: &str) -> String {

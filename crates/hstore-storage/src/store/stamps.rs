@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hstore_core::clock_history::{Candidates, ClockHistory, Doubt, LogEnd, TimeQuery};
 use hstore_core::id::{LeaseTime, Revision};
 use hstore_core::record::Position;
+use hstore_core::revision_gaps::restore_time_ms;
 use hstore_core::stamp::{Stamp, StampClock, WallTime};
 
 use super::{Store, StoreFault, fetch};
@@ -21,6 +22,8 @@ pub enum TimeRefusal {
     NoTimes,
     /// The time precedes the history, which starts at this one.
     TooOld(u64),
+    /// The time lies between the write of this revision and a restore, which may have lost others.
+    Lost(Revision),
     /// Any revision from the first to the second may have been current.
     Ambiguous([Revision; 2]),
     /// Like `Ambiguous`, while the stamps are held at a time in the future.
@@ -182,7 +185,13 @@ impl Store {
                 ))
             } else {
                 let (revision, time_ms) = (Revision(last), time_of(last)?);
-                Ok(Selection { revision, time_ms })
+                let written = self.revision_gaps().last_write(revision);
+                let lost_ms = time_ms + 1..restore_time_ms(revision).unwrap_or(0);
+                if written != revision && lost_ms.contains(&query.time_ms) {
+                    Err(TimeRefusal::Lost(written))
+                } else {
+                    Ok(Selection { revision, time_ms })
+                }
             })
         })?;
         Ok(found.unwrap_or(Err(TimeRefusal::NoTimes)))
@@ -224,7 +233,11 @@ impl Store {
         loop {
             let (bounds, mut lowest) = (self.bounds(), i64::MAX);
             let oldest = bounds.compacted.0.max(clock.since_revision);
+            let gaps = self.revision_gaps();
             let mut time_of = |revision: i64| {
+                // The revisions to which a restore skips continue the state before them.
+                let written = gaps.last_write(Revision(revision)).0;
+                let revision = if written < oldest { revision } else { written };
                 if revision == clock.since_revision {
                     return Ok(clock.since_ms);
                 }

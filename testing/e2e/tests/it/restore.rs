@@ -3,8 +3,8 @@
 use std::fs;
 
 use crate::auth::enable_auth;
-use crate::harness::{Node, World, assert_contains, files_under, http, wait_for};
-use crate::point_in_time::{await_archived, enable_backup};
+use crate::harness::{Node, World, assert_contains, files_under, http, http_with, until, wait_for};
+use crate::point_in_time::{await_archived, enable_backup, now_us};
 
 /// Restores `app/a`, which was written at revisions 2 to 4. Returns the new cluster's revision too.
 fn restore_three_writes(world: &World) -> (Node, i64) {
@@ -37,6 +37,8 @@ fn history_stays_readable_and_skipped_revisions_are_compacted() {
                 let output = node.cli(format!("{command} --rev {skipped}"));
                 output.failed(1, "compacted");
             }
+            let read = node.cli(format!("get app/a --rev {skipped}"));
+            read.stderr_has("a restore has skipped the revisions between 4 and");
             for route in ["read", "watch"] {
                 let request = format!("GET /{route}/app/a?rev={skipped}");
                 assert_eq!(http(&node.address(), &request, "").0, 410);
@@ -54,6 +56,54 @@ fn history_stays_readable_and_skipped_revisions_are_compacted() {
     assert_contains(&watch.output(), "two");
     r1.cli("revert app/a --to 2 --yes").ok();
     assert_eq!(r1.get("app/a"), "one");
+}
+
+#[test]
+fn times_and_dates_of_lost_writes_match_nothing() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("a", "restored");
+    node.cli("snapshot save saved").ok();
+    node.put("a", "lost");
+    let last_modified = |node: &Node| {
+        until("the key has a date", || {
+            let url = format!("http://{}/read/a", node.address());
+            let head = world.run(&mut world.command("curl", &["-si", &url])).ok();
+            let mut lines = head.lines();
+            lines.find_map(|it| Some(it.strip_prefix("last-modified: ")?.to_owned()))
+        })
+    };
+    let (lost_date, lost_time) = (last_modified(&node), now_us() / 1_000_000);
+    world.server("restore saved --name r1 --data data-r1").ok();
+    let r1 = world.start("r1", "");
+    let status = |request, condition, date: &str| {
+        let header = format!("{condition}: {date}");
+        http_with(&r1.address(), request, &[&header], "").0
+    };
+    let date = last_modified(&r1);
+    assert_eq!(status("GET /read/a", "if-modified-since", &date), 304);
+    assert_eq!(status("GET /read/a", "if-modified-since", &lost_date), 200);
+    assert_eq!(
+        status("PUT /write/a", "if-unmodified-since", &lost_date),
+        412
+    );
+
+    let lost = r1.cli(format!("get a --rev @{lost_time}"));
+    lost.failed(1, "compacted")
+        .stderr_has("restored revision 2");
+    let since = r1.cli(format!("get a --rev @{} -o raw", now_us() / 1_000_000));
+    assert_eq!(since.ok(), "restored");
+}
+
+#[test]
+fn prefix_is_exported_from_a_snapshot_of_etcd() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.put("app/a", "old");
+    node.put("app/a", "new");
+    node.cli("snapshot save etcd.db --format etcd").ok();
+    let exported = world.server("backup export etcd.db app/ --to-revision 2");
+    assert_eq!(exported.json()["value"], "old");
 }
 
 #[test]

@@ -25,7 +25,7 @@ use hstore_storage::store::ResponseBudget as _;
 use tonic::{Request, Response, Status};
 
 use super::render;
-use crate::errors::node_error;
+use crate::errors::{node_error, refused_read};
 use crate::pipeline::admit::learner;
 use crate::pipeline::admit::response::{SMALL_BYTES, permit};
 use crate::pipeline::audit::reads::{Read, ReadKeys};
@@ -132,7 +132,7 @@ impl KvService {
             .map_err(|error| read_error(error, Some(&permit)))
             .inspect_err(|error| audit.failed(error))?;
         let list = result
-            .map_err(|refusal| status::refused_command(&refusal))
+            .map_err(|refusal| refused_read(&self.node, &refusal))
             .inspect_err(|error| audit.failed(error))?;
         let returned = list.records().filter(|(_, value_bytes)| *value_bytes > 0);
         audit.succeeded(returned.map(|(it, _)| Read(&it.key, it.meta.mod_revision)));
@@ -152,7 +152,7 @@ impl KvService {
             .range_within(&call.principal, range, consistency, call.deadline, held)
             .await
             .map_err(|error| read_error(error, permit.as_deref()))?;
-        let result = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let result = result.map_err(|refusal| refused_read(&self.node, &refusal))?;
         Ok(response::range(render::header(header), result))
     }
 

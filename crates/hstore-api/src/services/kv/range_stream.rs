@@ -36,7 +36,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
 use crate::deadline::TIMEOUT_DEFAULT;
-use crate::errors::node_error;
+use crate::errors::{node_error, refused_read};
 use crate::framing::{self, ok_trailers};
 use crate::memory::{Charge, Purpose};
 use crate::pipeline::audit::CallAuditor;
@@ -244,7 +244,7 @@ impl RangeReader {
         let deadline = self.deadline.min(Instant::now() + self.chunk_timeout);
         let read = self.node.page(request, consistency, deadline).await;
         let (header, page) = read.map_err(node_error)?;
-        let page = page.map_err(|refusal| status::refused_command(&refusal))?;
+        let page = page.map_err(|refusal| refused_read(&self.node, &refusal))?;
         let (header, revision) = *self.header.get_or_insert((header, page.revision));
         self.adjust_key_limit(&page, keys_max);
         self.sent += page.records.len() as u64;
@@ -297,7 +297,7 @@ impl RangeReader {
             let exceeded_limit = permit.as_ref().and_then(|held| held.exceeded_limit());
             exceeded_limit.map_or_else(|| node_error(error), |_| unsupported(status::CUSTOM_SORT))
         })?;
-        let result = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let result = result.map_err(|refusal| refused_read(&self.node, &refusal))?;
         Ok(Chunk {
             response: response::range(render::header(header), result),
             is_last: true,
@@ -318,7 +318,7 @@ impl RangeReader {
             self.deadline,
         );
         let (_header, result) = read.await.map_err(node_error)?;
-        let result = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let result = result.map_err(|refusal| refused_read(&self.node, &refusal))?;
         Ok(result.count as i64)
     }
 }

@@ -1,7 +1,8 @@
 //! Applies the conditional headers to a key, and adds its validators to a response.
 //!
 //! A date has no fractions, so two values of a key can share a second. `Last-Modified` therefore
-//! names the end of that second, and is sent only once no further write can fall into it.
+//! names the end of that second, and is sent only once no further write can fall into it. A
+//! restore counts as a write of every key, since a client's date may belong to a value that was lost.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -38,7 +39,7 @@ pub(super) async fn respond(
         render()
     };
     let headers = response.headers_mut();
-    let date_ms = (stamp_ms / 1000 + 1).saturating_mul(1000);
+    let date_ms = (stamp_ms.max(ctx.node().restored_ms()) / 1000 + 1).saturating_mul(1000);
     // The margin covers a write in flight, and a next leader whose time is slightly behind.
     let is_over = date_ms.saturating_add(STEP_MIN_MS) <= ctx.node().cluster_time().now_ms();
     if is_over && was_made_before(date_ms) {
