@@ -1,5 +1,4 @@
-//! Writes the small files beside the log: the identity, the history that repairs depend on, and the
-//! anchor of the cluster's time.
+//! Writes the small files beside the log: the identity, and the history that repairs depend on.
 //!
 //! Invariant: one executor runs all writes, so an older state never replaces a newer one.
 
@@ -10,7 +9,6 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_storage::disk::{Disk, OpenMode, lacks_descriptors};
 
-use crate::cluster_time::Anchor;
 use crate::damage::{History, NoReplacement, file};
 use crate::env::{Env, Executor};
 use crate::identity::IdentityError;
@@ -69,18 +67,6 @@ impl MetadataFiles {
             let latest = history.lock().clone();
             file::save(&*disk, &path, &latest);
         };
-        let _stopping = self.executor.run(save).await;
-    }
-
-    pub(crate) async fn load_anchor(&self) -> Anchor {
-        let (disk, path) = (self.env.disk.clone(), self.dir.join(Anchor::FILE));
-        let load = move || file::load::<Anchor>(&*disk, &path);
-        self.executor.run(load).await.unwrap_or_default()
-    }
-
-    pub(crate) async fn save_anchor(&self, anchor: Anchor) {
-        let (disk, path) = (self.env.disk.clone(), self.dir.join(Anchor::FILE));
-        let save = move || file::save(&*disk, &path, &anchor);
         let _stopping = self.executor.run(save).await;
     }
 

@@ -17,8 +17,4 @@ impl WallClock for SystemClock {
     fn since_boot(&self) -> Option<Duration> {
         Some(clock::since_boot())
     }
-
-    fn boot_id(&self) -> Option<String> {
-        crate::platform::boot_id()
-    }
 }

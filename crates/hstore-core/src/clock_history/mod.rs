@@ -130,12 +130,6 @@ impl ClockHistory {
         self.expected_ms(lease).abs_diff(time_ms)
     }
 
-    /// Returns the last agreed time minus its lease time. Every step and downtime changes this.
-    pub fn offset_ms(&self) -> Option<i64> {
-        let offset_ms = self.agreed_ms.wrapping_sub(self.agreed_lease_ms);
-        (self.agreed_ms > 0).then_some(offset_ms.cast_signed())
-    }
-
     fn expected_ms(&self, lease: LeaseTime) -> u64 {
         let elapsed_ms = lease.0.saturating_sub(self.agreed_lease_ms);
         self.agreed_ms.saturating_add(elapsed_ms)

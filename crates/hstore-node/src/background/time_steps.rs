@@ -1,13 +1,9 @@
 //! Logs an entry after downtime, and when the cluster's time steps, or gains or loses its agreement.
 //! Otherwise an idle cluster would forget a step at its next restart.
 
-use std::sync::Arc;
-
 use hstore_core::clock_history::STEP_MIN_MS;
 use hstore_core::version::ClusterVersion;
 
-use crate::cluster_time::Anchor;
-use crate::metadata_files::MetadataFiles;
 use crate::raft::Consensus;
 
 /// An ordinary change of the leader loses less running time than this.
@@ -31,27 +27,10 @@ pub(crate) async fn run(consensus: Consensus) {
         let was_down = logged_term != term
             && store.is_time_uncertain().is_some()
             && store.time_deviation_ms(now.now_ms(), lease) > DOWNTIME_MS_MIN;
-        let has_stepped = clock.has_stepped() || clock.former_time_ms(store, lease).is_some();
-        let is_due = is_outdated || now.is_agreed && (was_down || has_stepped);
+        let is_due = is_outdated || now.is_agreed && (was_down || clock.has_stepped());
         if is_due && store.stamp_clock().is_some() && consensus.leads_quorum() {
             let is_logged = consensus.propose(Vec::new(), None).await.is_ok();
             logged_term = term.filter(|_| is_logged && now.is_agreed);
         }
-    }
-}
-
-/// Keeps the saved anchor current, so that the next start notices a step. Runs until the node stops.
-pub(crate) async fn save_anchors(consensus: Consensus, files: Arc<MetadataFiles>, boot_id: String) {
-    let (clock, timing) = (consensus.cluster_clock(), consensus.timing());
-    let mut saved = None::<Anchor>;
-    loop {
-        let lease = consensus.lease_clock().now();
-        if let Some(anchor) = clock.anchor(consensus.store(), lease, &boot_id)
-            && saved.as_ref().is_none_or(|it| it.is_outdated_by(&anchor))
-        {
-            files.save_anchor(anchor.clone()).await;
-            saved = Some(anchor);
-        }
-        timing.tick(timing.probe_interval).await;
     }
 }

@@ -6,7 +6,6 @@
 //! Invariant: neither consensus nor leases depend on this module.
 
 mod agreement;
-mod anchor;
 mod reading;
 #[cfg(test)]
 mod tests;
@@ -22,8 +21,6 @@ use hstore_core::stamp::TimeStatus;
 use tokio::time::Instant;
 
 use self::agreement::{Offset, agree};
-pub(crate) use self::anchor::Anchor;
-use self::anchor::Resumed;
 pub(crate) use self::reading::ClockReading;
 pub use self::reading::add_clock_to_note;
 use crate::env::WallClock;
@@ -96,7 +93,6 @@ struct State {
     doubtful_until_ms: u64,
     /// When the voters last disagreed. This node's own clock may have been the wrong one.
     disputed_at_us: Option<i64>,
-    resumed: Option<Resumed>,
 }
 
 /// A node's view of the cluster's time. Times in microseconds are on the steady clock, and offsets

@@ -1,4 +1,4 @@
-//! Saves state that outlasts a restart, such as that of repairs, in the data directory.
+//! Saves the state of repairs in the data directory, because a repair may restart the node.
 //!
 //! These files are advisory: one that is lost or damaged reads as its default.
 
@@ -20,7 +20,7 @@ pub(crate) fn load<T: Message + Default>(disk: &dyn Disk, path: &Path) -> T {
 
 pub(crate) fn save(disk: &dyn Disk, path: &Path, state: &impl Message) {
     if let Err(error) = write_file(disk, path, &to_bytes(state)) {
-        tracing::warn!(path = %path.display(), %error, "failed to save an advisory file");
+        tracing::warn!(path = %path.display(), %error, "failed to save the state of repairs");
     }
 }
 

@@ -37,12 +37,6 @@ pub trait WallClock: Send + Sync {
     fn since_boot(&self) -> Option<Duration> {
         None
     }
-
-    /// Identifies the boot from which [`WallClock::since_boot`] counts. Without that, a step while
-    /// the cluster is stopped counts as downtime.
-    fn boot_id(&self) -> Option<String> {
-        None
-    }
 }
 
 /// The external dependencies of a node.

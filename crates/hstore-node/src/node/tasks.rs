@@ -52,14 +52,6 @@ pub(super) struct Startup {
 }
 
 pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
-    // This precedes every proposal, because the first one records the downtime.
-    if let Some(boot_id) = shared.env.clock.boot_id() {
-        let (consensus, files) = (shared.consensus.clone(), shared.files.clone());
-        let anchor = files.load_anchor().await;
-        consensus.cluster_clock().resume(anchor, &boot_id);
-        let saving = time_steps::save_anchors(consensus, files, boot_id);
-        shared.tasks.spawn_critical("time anchor", saving);
-    }
     if let Some(source) = startup.repair_config {
         repair::follow_settings(&shared.repair, source);
         start_repair(shared).await;

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::clock_history::{
-    ClockHistory, Doubt, LogEnd, STEP_MIN_MS, TimeQuery, tolerance_ms,
-};
+use hstore_core::clock_history::{ClockHistory, Doubt, STEP_MIN_MS, TimeQuery, tolerance_ms};
 use hstore_core::id::{LeaseTime, NodeId, Revision};
 use hstore_core::revision_gaps::restore_time_ms;
 use hstore_core::stamp::{TimeStatus, WallTime};
@@ -124,30 +122,16 @@ impl Node {
 
     /// Returns the history up to `now`, which includes a step that is not logged yet.
     fn clock_history(&self, now: ClusterTime) -> ClockHistory {
-        let (clock, store) = (self.shared.consensus.cluster_clock(), self.shared.store());
-        let lease = self.running_time();
-        let former_ms = clock.former_time_ms(store, lease);
         let status = if !now.is_known {
             TimeStatus::Uncertain
-        } else if clock.has_stepped() || former_ms.is_some() {
+        } else if self.shared.consensus.cluster_clock().has_stepped() {
             TimeStatus::Stepped
         } else {
             TimeStatus::Agreed
         };
         let (ms, status) = (now.now_ms(), Some(status));
-        let time = WallTime { ms, status };
-        let Some(ms) = former_ms else {
-            return store.clock_history_until(time, lease);
-        };
-        let status = Some(TimeStatus::Agreed);
-        let mut history = store.clock_history_until(WallTime { ms, status }, lease);
-        let end = LogEnd {
-            position: store.revision().0,
-            compacted: store.compacted().0,
-            time_ms: ms,
-        };
-        history.record(time, lease, end);
-        history
+        let store = self.shared.store();
+        store.clock_history_until(WallTime { ms, status }, self.running_time())
     }
 }
 

@@ -283,26 +283,7 @@ impl Consensus {
         let Ok(_in_flight) = self.proposing.try_read() else {
             return Err(ProposeError::NotProposed);
         };
-        let mut lease = self.clock.stamp();
-        let mut wall_time = self.wall_time();
-        // This follows the stamp, because the voters may come to agree between the two.
-        if let Some(status) = wall_time.as_mut().and_then(|it| it.status.as_mut())
-            && *status != TimeStatus::Uncertain
-            && let Some(ms) = self.cluster_clock.former_time_ms(&self.store, lease)
-        {
-            // Any of several concurrent entries may be the first with the new time.
-            *status = TimeStatus::Stepped;
-            if self.cluster_clock.claim_former_entry(lease) {
-                // This entry separates the downtime from the step.
-                let status = Some(TimeStatus::Agreed);
-                let payload = codec::encode_batch(lease, Some(WallTime { ms, status }), Vec::new());
-                if self.raft.write(payload).with_leader(leader).await.is_err() {
-                    return Err(ProposeError::NotProposed);
-                }
-                lease = self.clock.stamp();
-            }
-        }
-        let mut payload = codec::encode_batch(lease, wall_time, proposals);
+        let mut payload = codec::encode_batch(self.clock.stamp(), self.wall_time(), proposals);
         payload.on_append = on_append;
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.raft.write(payload).responder(responder);

@@ -19,10 +19,6 @@ pub(crate) fn memory_limit(_root: &Path) -> Option<u64> {
     None
 }
 
-pub(crate) fn boot_id() -> Option<String> {
-    None
-}
-
 pub(crate) fn mount_instance(_directory: &Path) -> Option<String> {
     None
 }

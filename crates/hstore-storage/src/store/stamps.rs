@@ -150,11 +150,6 @@ impl Store {
         self.read().clock_history.deviation_ms(time_ms, lease)
     }
 
-    /// See [`ClockHistory::offset_ms`].
-    pub fn time_offset_ms(&self) -> Option<i64> {
-        self.read().clock_history.offset_ms()
-    }
-
     /// Returns the history of the cluster's time, as if an entry with these times had been applied.
     pub fn clock_history_until(&self, now: WallTime, lease: LeaseTime) -> ClockHistory {
         let shared = self.read();

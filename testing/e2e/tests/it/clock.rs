@@ -26,11 +26,6 @@ pub(crate) fn shifted(
     command
 }
 
-/// Lets a shift before the next start count as downtime, as it does after a reboot.
-pub(crate) fn forget_boot(data: &Path) {
-    let _not_saved_yet = fs::remove_file(data.join("store/clock"));
-}
-
 fn correct(world: &World) {
     shift(world, 0);
 }

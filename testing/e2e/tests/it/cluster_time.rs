@@ -4,7 +4,7 @@ use std::path::Path;
 
 use hstore_harness::clock::compile_shim;
 
-use crate::clock::{forget_boot, shift, shifted};
+use crate::clock::{shift, shifted};
 use crate::harness::*;
 use crate::point_in_time::{await_archived, enable_backup, now_us, restore, to_time};
 
@@ -116,7 +116,6 @@ fn step_during_downtime_compacts_nothing() {
     node.put("k", "old");
     node.put("k", "new");
     node.stop();
-    forget_boot(&node.data);
     let node = launch(&world, &library, "n1", 7200, "start");
     node.cli(&["compact", "1h ago"]).failed(1, "running time");
     assert_eq!(node.cli("get k --rev 2").ok(), "old\n");

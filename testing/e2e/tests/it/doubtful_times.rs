@@ -58,58 +58,12 @@ fn small_step_and_a_restart_leave_the_times_between_writes_selectable() {
     get_at(&node, near_write).failed(2, "the candidates are revisions 2 to 3");
 }
 
-fn launch_all(world: &World, library: &Path, count: usize, shift_s: i64) -> Vec<Node> {
-    let launch = |number| {
-        let command = world.command(server_binary(), "");
-        let command = crate::clock::shifted(world, library, command, shift_s);
-        world.launch_with(&format!("n{number}"), command, "start")
-    };
-    let launched: Vec<_> = (1..=count).map(launch).collect();
-    launched.into_iter().map(Node::ready).collect()
-}
-
-#[test]
-fn step_while_the_cluster_is_stopped_is_noticed_within_one_boot() {
-    for (count, shift_s) in [(1, 7200), (1, -7200), (3, 7200)] {
-        let world = World::new();
-        let library = require!(compile_shim(world.dir()));
-        let mut nodes = vec![world.start("n1", "")];
-        for number in 2..=count {
-            nodes.push(world.join(&format!("n{number}"), &nodes[0], ""));
-        }
-        nodes[0].await_voters(count);
-        await_cluster_time(&world, &nodes[0]);
-        let good = put(&nodes[0], "good");
-        nodes[0].put("k", "bad");
-        wait_for("each node has saved its clock", || {
-            nodes.iter().all(|it| it.data.join("store/clock").exists())
-        });
-        nodes.iter_mut().for_each(Node::kill);
-        let nodes = launch_all(&world, &library, count, shift_s);
-
-        let age = format!("{}ms ago", (now_us() - good) / 1000);
-        let revert = nodes[0].cli(&["revert", "k", "--to", &age]);
-        revert.failed(2, "the candidates are");
-        wait_for("new writes are dated by the new clock", || {
-            nodes[0].put("k", "new");
-            !marks(&nodes[0])[0]
-        });
-        assert!(marks(&nodes[0]).ends_with(&[true, true]));
-        let report = nodes[0].cli("doctor").stdout;
-        let direction = if shift_s > 0 { "behind" } else { "ahead of" };
-        assert_contains(&report, &format!("{direction} the current one"));
-    }
-}
-
 #[test]
 fn restart_without_a_step_leaves_no_doubt() {
     let world = World::new();
     let mut node = world.start("n1", "");
     await_cluster_time(&world, &node);
     let old = put(&node, "old");
-    wait_for("the node has saved its clock", || {
-        node.data.join("store/clock").exists()
-    });
     node.stop();
     await_time(now_us() + 2 * SECOND_US);
     node.restart();

@@ -305,9 +305,8 @@ fn configuration_guide_works_as_printed() {
     let text = read(page);
     let (before, after) = text.split_once("An hour later").unwrap();
     follow(page, before, |command| shell.run(command));
-    // Only after a reboot does a node take the step of its clock for downtime.
+    // A running node would notice the step of its clock, but takes it for downtime after a stop.
     assert!(shell.run("hstore-server stop --all").0);
-    assert!(shell.run("rm hstore-data/*/store/clock").0);
     assert!(shell.run("hstore-server start --detach").0);
     follow(page, after, |command| shell.run(command));
 }

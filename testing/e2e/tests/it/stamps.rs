@@ -77,7 +77,6 @@ fn commands_take_a_time_and_name_the_oldest_one() {
     let mut node = launch(-3600);
     node.put("k", "old");
     node.stop();
-    crate::clock::forget_boot(&node.data);
     let node = launch(0);
     node.put("k", "new");
     let newest = |node: &Node| {

@@ -25,11 +25,6 @@ const POOLED_TYPES: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0x794c_76
 /// requests eventually wait for it.
 const BACKGROUND_NICE: i32 = 5;
 
-/// Returns an ID that differs after a reboot, if the kernel provides one.
-pub(crate) fn boot_id() -> Option<String> {
-    Some(hstore_net::platform::boot_id()).filter(|it| !it.is_empty())
-}
-
 /// Lowers the priority of the calling thread alone. On failure, the thread keeps its priority.
 pub(crate) fn lower_thread_priority() {
     let _value = rustix::process::nice(BACKGROUND_NICE);
