@@ -79,6 +79,11 @@ fn tls_error(error: hstore_client::TlsError) -> CommandError {
     }
 }
 
+/// Returns whether the user has given TLS options.
+pub(crate) fn has_certificates() -> bool {
+    CLI_CERTIFICATES.get().is_some()
+}
+
 /// Returns whether the user has given a login or certificates.
 pub(crate) fn has_credentials() -> bool {
     auth_request().is_some() || CLI_CERTIFICATES.get().is_some()

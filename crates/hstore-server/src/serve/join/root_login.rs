@@ -9,7 +9,8 @@ use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
 
 use super::enroll::connect_with;
-use crate::reach::connect::{connect, has_credentials};
+use crate::reach::admin_credentials::auth_request;
+use crate::reach::connect::{connect, has_certificates, has_credentials};
 use crate::serve::security::required_auth::read_password_text;
 use crate::settings::Settings;
 
@@ -42,14 +43,18 @@ impl RootLogin {
         } else {
             client_address.to_owned()
         };
+        let tls = self.security.dialer(Port::Client);
         let Some(file) = &self.password_file else {
+            // A user who gives only a password relies on the node's certificates.
+            if tls.is_some() && !has_certificates() {
+                return connect_with(&host, tls.as_ref(), auth_request()).await;
+            }
             return connect(&host).await;
         };
         let login = AuthenticateRequest {
             name: ROOT_USER.to_owned(),
             password: read_password_text(file)?.to_string(),
         };
-        let tls = self.security.dialer(Port::Client);
         connect_with(&host, tls.as_ref(), Some(login)).await
     }
 }

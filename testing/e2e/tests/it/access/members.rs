@@ -16,6 +16,7 @@ use crate::harness::{
     Node, STRACE, World, assert_code, assert_contains, endpoint, files_under, probe, require,
     runtime, server_binary, wait_for,
 };
+use crate::import_tls::Authority;
 use crate::worst_input::open;
 
 fn join_peer_port(world: &World, name: &str, seed: &Node, flags: &str) -> Node {
@@ -65,6 +66,22 @@ fn command_that_member_add_prints_needs_no_login() {
     world
         .launch("n2", format!("join --cluster {cluster}"))
         .ready();
+}
+
+#[test]
+fn password_of_root_admits_a_node_that_has_only_its_own_certificates() {
+    let world = World::new();
+    Authority::new(&world, "ca").sign(&world, "node", &["127.0.0.1"], false);
+    world.file("root.txt", b"right\n");
+    let tls = ["", "peer-"].map(|it| {
+        format!("--{it}cert-file node.pem --{it}key-file node.key --{it}trusted-ca-file ca.pem")
+    });
+    let tls = tls.join(" ");
+    let first = world.start("n1", &format!("{tls} --root-password-file root.txt"));
+    let mut command = world.command(server_binary(), "");
+    command.env("HSTORE_USER", "root:right");
+    let join = format!("join {} --join-peers {tls}", first.record().peer_address);
+    world.launch_with("n2", command, join).ready();
 }
 
 #[test]
