@@ -25,7 +25,9 @@ use hstore_harness::{http, interrupt, shell};
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use hstore_proto::etcdserverpb::{HashKvRequest, MemberListRequest, RangeRequest};
+use hstore_proto::etcdserverpb::{
+    HashKvRequest, MemberAddRequest, MemberListRequest, RangeRequest,
+};
 use hstore_term::units::duration_arg;
 use tokio::time::{sleep, timeout};
 use xtask::releases::Release;
@@ -354,11 +356,17 @@ impl<'a> Upgrade<'a> {
         let (old, new) = (world.fleet.add_node()?, world.fleet.add_node()?);
         let fleet = &self.world.fleet;
         let join = StartMode::Join(fleet.node(1).addresses.peer);
+        let connection = &fleet.connections[1];
+        let mut client = ClusterClient::new(connection.channel());
+        // Otherwise, the old server would be refused for its credentials instead of its version.
+        let announcement = connection.request(MemberAddRequest {
+            peer_ur_ls: vec![format!("https://{}", fleet.node(old).addresses.peer)],
+            is_learner: true,
+        });
+        timeout(DEADLINE, client.member_add(announcement)).await??;
         self.check_lockout(&mut fleet.node(old), &join).await?;
 
-        let connection = &fleet.connections[1];
         let request = connection.request(MemberListRequest { linearizable: true });
-        let mut client = ClusterClient::new(connection.channel());
         let members = timeout(DEADLINE, client.member_list(request))
             .await??
             .into_inner()
