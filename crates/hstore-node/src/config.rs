@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hstore_core::id::ClusterId;
+use hstore_core::id::{ClusterId, Revision};
 use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_core::topology::Urls;
 use hstore_storage::store::{SEGMENT_BYTES, StoreOptions};
@@ -62,6 +62,8 @@ pub struct NodeOptions {
     /// The voters that a forming cluster needs before it leaves the previous release's version.
     #[doc(hidden)]
     pub initial_voters: usize,
+    /// The revision at which a restored cluster continues, if this is its first start.
+    pub first_revision: Option<Revision>,
 }
 
 impl NodeOptions {
@@ -115,6 +117,7 @@ impl From<NodeConfig> for NodeOptions {
             has_default_retention: false,
             urls: Urls::default(),
             initial_voters: 0,
+            first_revision: None,
         }
     }
 }

@@ -256,6 +256,13 @@ impl DataDirBuilder {
         record.write(&self.data)
     }
 
+    /// Lets the time of the first start decide the cluster's revision. The identity must be written.
+    pub fn skip_revisions_at_start(&self) -> Result<(), CommandError> {
+        let mut record = StartRecord::read(&self.data)?.unwrap_or_default();
+        record.skips_revisions = true;
+        record.write(&self.data)
+    }
+
     /// Removes the marker file, which allows a node to start in the directory.
     pub fn finish(&self) -> Result<(), CommandError> {
         for name in SUBDIRS.into_iter().chain(FILES) {

@@ -70,6 +70,9 @@ pub struct StartRecord {
     /// While `forming` is set, the peer addresses of the nodes that agreed to found the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub initial_peers: Vec<String>,
+    /// Whether the time of the first start, which is yet to come, decides the cluster's revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_revisions: bool,
     /// Whether the node was started in the background.
     #[serde(default)]
     pub detached: bool,

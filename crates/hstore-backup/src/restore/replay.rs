@@ -12,9 +12,11 @@ use hstore_core::auth::{Auth, PasswordHash, ROOT_ROLE, TokenKey};
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::options::RESTORED_FROM;
+use hstore_core::version::ClusterVersion;
 use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::dynamic_settings::expected::{keep_protections, stop_backup};
+use hstore_storage::store::NewCluster;
 use hstore_term::CommandError;
 use hstore_term::progress::Progress;
 
@@ -56,7 +58,9 @@ pub struct Restored {
     pub source_revision: Revision,
     /// Whether the history up to that revision is still readable.
     pub has_history: bool,
-    /// The revision of the new cluster.
+    /// Whether the previous release can still open the data.
+    pub can_roll_back: bool,
+    /// The revision of the new cluster. By default, its first start raises that further.
     pub revision: Revision,
     /// The number of keys.
     pub keys: u64,
@@ -139,24 +143,17 @@ impl Restorer<'_> {
         source: &Source<'_>,
     ) -> Result<Restored, CommandError> {
         let (from, stats) = (machine.revision(), replay.store().stats());
-        let bump = self
-            .bump_revision
-            .map_or_else(|| source.newest.bump(from), Ok)?;
         let stamp_ms = replay.store().time_of(from).ok().filter(|ms| *ms > 0);
         let mut ancestors = lineage::ancestors(machine.options(), machine.topology());
         lineage::add_heads(&mut ancestors, source.ancestors);
         ancestors.push(source.cluster);
-        let machine = machine.into_new_cluster(bump, self.mark_compacted);
-        let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
-        if let Some(password) = self.root_password {
-            let set = machine.set_root_password(password.clone());
-            set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
-        }
+        let mut machine = self.initial_state(machine, source.newest)?;
         let former_backup = stop_backup(&mut machine);
         let restored = Restored {
             former_cluster: source.cluster.cluster,
             source_revision: from,
             has_history: machine.compacted() <= from,
+            can_roll_back: machine.cluster_version() < ClusterVersion::REVISION_GAPS,
             revision: machine.revision(),
             keys: stats.keys,
             leases: machine.lease_count(),
@@ -176,9 +173,30 @@ impl Restorer<'_> {
         let progress = Progress::new("writing the data directory", stats.used_bytes());
         let written = replay.finish(&initial, machine, &|bytes| progress.add(bytes));
         written.map_err(|error| write_error(&self.builder.data, &error))?;
-        self.builder.write_identity(&initial)?;
-        self.builder.finish()?;
+        self.complete(&initial)?;
         Ok(restored)
+    }
+
+    /// Converts a restored state into the initial state of the new cluster.
+    pub fn initial_state(self, machine: Machine, newest: Newest) -> Result<Machine, CommandError> {
+        let from = machine.revision();
+        let bump = self.bump_revision.map_or_else(|| newest.bump(from), Ok)?;
+        let machine = machine.into_new_cluster(bump, self.mark_compacted);
+        let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
+        if let Some(password) = self.root_password {
+            let set = machine.set_root_password(password.clone());
+            set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
+        }
+        Ok(machine)
+    }
+
+    /// Makes the directory startable, once it has the initial snapshot.
+    pub fn complete(self, initial: &NewCluster) -> Result<(), CommandError> {
+        self.builder.write_identity(initial)?;
+        if self.bump_revision.is_none() {
+            self.builder.skip_revisions_at_start()?;
+        }
+        self.builder.finish()
     }
 }
 

@@ -70,6 +70,19 @@ impl Machine {
         Some(self)
     }
 
+    /// Makes the skip of [`Machine::into_new_cluster`] lead to `end`, if that is later. Nothing may
+    /// have been applied since.
+    pub fn extend_skip(&mut self, end: Revision) {
+        let (start, end) = (self.revision, end.max(self.revision));
+        if let Some(gap) = self.gaps.0.last_mut().filter(|gap| gap.end == start) {
+            gap.end = end;
+            self.revision = end;
+            if self.compacted == start {
+                self.discard_history(end);
+            }
+        }
+    }
+
     /// Declares that the imported records include the history from `compacted` onward, or all of it
     /// if that is 0. Returns `None` if `compacted` is out of range.
     #[must_use]

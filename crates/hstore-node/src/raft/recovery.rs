@@ -315,6 +315,11 @@ impl<'a> Recovery<'a> {
             OpenOutcome::Rebuilt { reason } => tracing::info!("rebuilt the store: {reason}"),
         }
         self.cover_store(&store, &mut wal, &mut recovered, found_end)?;
+        if let Some(end) = self.config.first_revision
+            && self.is_first_start(&store, &recovered)
+        {
+            self.newest.snapshot = Some(store.extend_skip(end).map_err(store_error)?);
+        }
         if let Some(header) = self.header() {
             truncate_conflict(&mut wal, &mut recovered, header).map_err(|it| wal_error(&it))?;
         }
@@ -334,6 +339,15 @@ impl<'a> Recovery<'a> {
             repairs: self.repairs,
             loss: None,
         })
+    }
+
+    /// Returns whether the store has a restored state that nobody else has seen. A node votes before
+    /// it serves a client or sends a snapshot.
+    fn is_first_start(&self, store: &Store, log: &Recovered) -> bool {
+        let (applied, membership) = store.applied();
+        log.vote.is_none()
+            && applied.is_some_and(|id| id.term == Term(0))
+            && membership.members.keys().eq([&self.identity.node])
     }
 
     /// If the store is ahead of the log, makes the snapshot and the vote cover it.

@@ -56,7 +56,7 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
         if point != RestorePoint::Latest || source_cluster.is_some() || needs_log {
             return Err(single_state_error(source, "an etcd snapshot"));
         }
-        return restore_etcd::run(source, restore, password, output);
+        return restore_etcd::run(source, restore, password.as_ref(), output).await;
     }
     let file = SnapshotFile::open_with(source, &identities)?;
     let header = file.read()?.header().clone();
@@ -92,6 +92,28 @@ async fn build(
     output: Output,
     fill: impl AsyncFnOnce(Restorer<'_>) -> Result<Restored, CommandError>,
 ) -> Result<Exit, CommandError> {
+    let (builder, restored) = fill_directory(restore, root_password, fill).await?;
+    print_result(restore, output, &builder, &restored);
+    if !restored.has_history && !restore.mark_compacted && !output.is_json() {
+        let cause = if restored.can_roll_back {
+            "the data's rollback window is still open"
+        } else {
+            "it spans too many restores"
+        };
+        output::eprint_line(format_args!("  history is compacted, because {cause}"));
+    }
+    if root_password.is_some() {
+        print_root_note(output, restored.is_auth_enabled);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Creates the data directory, and removes it again if `fill` fails.
+pub(super) async fn fill_directory<T>(
+    restore: &Restore,
+    root_password: Option<&PasswordHash>,
+    fill: impl AsyncFnOnce(Restorer<'_>) -> Result<T, CommandError>,
+) -> Result<(DataDirBuilder, T), CommandError> {
     let builder = DataDirBuilder::create(
         &restore.target.options(),
         "hstore-server restore",
@@ -105,18 +127,7 @@ async fn build(
         root_password,
     };
     match fill(restorer).await {
-        Ok(restored) => {
-            print_result(output, &builder, &restored);
-            if !restored.has_history && !restore.mark_compacted && !output.is_json() {
-                output::eprint_line(
-                    "  history is compacted, because the data's rollback window is still open",
-                );
-            }
-            if root_password.is_some() {
-                print_root_note(output, restored.is_auth_enabled);
-            }
-            Ok(Exit::Ok)
-        }
+        Ok(restored) => Ok((builder, restored)),
         Err(error) => {
             builder.abandon();
             Err(error)
@@ -125,8 +136,10 @@ async fn build(
 }
 
 /// Says where the new cluster's revisions continue, unless that is the restored revision.
-pub(super) fn print_revision(source: Revision, first: Revision) {
-    if first != source {
+pub(super) fn print_revision(restore: &Restore, source: Revision, first: Revision) {
+    if restore.bump_revision.is_none() {
+        output::eprint_line(format_args!("  resumes at revision {first} or later"));
+    } else if first != source {
         output::eprint_line(format_args!("  resumes at revision {first}"));
     }
 }
@@ -142,7 +155,7 @@ pub(super) fn print_root_note(output: Output, is_auth_enabled: bool) {
     }
 }
 
-fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
+fn print_result(restore: &Restore, output: Output, builder: &DataDirBuilder, restored: &Restored) {
     if output.is_json() {
         output::print_line(json!({
             "result": "restored",
@@ -176,7 +189,7 @@ fn print_result(output: Output, builder: &DataDirBuilder, restored: &Restored) {
         "  source  cluster {}{written}",
         restored.former_cluster
     ));
-    print_revision(restored.source_revision, restored.revision);
+    print_revision(restore, restored.source_revision, restored.revision);
     output::eprint_line(format_args!("  data    {data}"));
     let tls = if restored.needs_tls { " --tls" } else { "" };
     output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, tls)));

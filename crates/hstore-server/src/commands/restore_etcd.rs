@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_backup::restore::{Newest, bump_error};
+use hstore_backup::restore::{Newest, Restorer};
 use hstore_core::auth::{PasswordHash, TokenKey};
 use hstore_core::id::{ClusterId, LogId, LogIndex, NodeId, Revision, Term};
 use hstore_core::membership::Membership;
@@ -22,6 +22,7 @@ use hstore_term::progress::Progress;
 use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 
+use super::restore::{fill_directory, print_revision, print_root_note};
 use crate::args::{Output, Restore};
 
 /// Returns whether `path` is a snapshot or a data directory of etcd.
@@ -60,52 +61,42 @@ pub(super) fn convert(path: &Path, dir: &Path) -> Result<PathBuf, CommandError> 
     written.map_err(file_error)
 }
 
-pub(super) fn run(
+pub(super) async fn run(
     path: &Path,
     restore: &Restore,
-    root_password: Option<PasswordHash>,
+    root_password: Option<&PasswordHash>,
     output: Output,
 ) -> Result<Exit, CommandError> {
-    let disk = OsDisk::new();
-    let mut progress = progress_printer();
     let snapshot = open(path)?;
-    let contents = snapshot.contents();
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
-    let (from, newest) = (contents.revision, Newest::of(&machine));
-    let bump = restore
-        .bump_revision
-        .map_or_else(|| newest.bump(from), Ok)?;
-    let machine = machine.into_new_cluster(bump, restore.mark_compacted);
-    let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
-    if let Some(password) = root_password {
-        let set = machine.set_root_password(password);
-        set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
-    }
-    let builder = DataDirBuilder::create(
-        &restore.target.options(),
-        "hstore-server restore",
-        &path.display().to_string(),
-    )?;
-    let (initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
-    let written = snapshot.restore(builder.disk(), &dir, &initial, &machine, &mut progress);
-    let written = written.map_err(file_error)?;
-    // Reading the result back shows that a node can load it, and counts the live keys.
-    let reader = SnapshotReader::open(&disk, &written).map_err(StoreError::from);
-    let summary = reader.and_then(store::inspect).map_err(|error| {
-        CommandError::new(error.code(), format!("{}: {error}", written.display()))
-    })?;
-    builder.write_identity(&initial)?;
-    builder.finish()?;
+    let fill = async |restorer: Restorer<'_>| {
+        let newest = Newest::of(&machine);
+        let machine = restorer.initial_state(machine, newest)?;
+        let builder = restorer.builder;
+        let initial = builder.initial_cluster(LogIndex(1));
+        let dir = builder.snapshot_dir();
+        let progress = &mut progress_printer();
+        let written = snapshot.restore(builder.disk(), &dir, &initial, &machine, progress);
+        let written = written.map_err(file_error)?;
+        // Reading the result back shows that a node can load it, and counts the live keys.
+        let reader = SnapshotReader::open(&OsDisk::new(), &written).map_err(StoreError::from);
+        let summary = reader.and_then(store::inspect).map_err(|error| {
+            CommandError::new(error.code(), format!("{}: {error}", written.display()))
+        })?;
+        restorer.complete(&initial)?;
+        Ok((machine, summary.keys))
+    };
+    let (builder, (machine, keys)) = fill_directory(restore, root_password, fill).await?;
     let restored = Restored {
-        contents,
-        keys: summary.keys,
+        contents: snapshot.contents(),
+        keys,
         revision: machine.revision(),
         warnings,
     };
-    restored.print(&builder, output);
-    if restore.root_password_file.is_some() {
-        super::restore::print_root_note(output, machine.auth().is_enabled());
+    restored.print(restore, &builder, output);
+    if root_password.is_some() {
+        print_root_note(output, machine.auth().is_enabled());
     }
     Ok(Exit::Ok)
 }
@@ -140,7 +131,7 @@ struct Restored<'a> {
 }
 
 impl Restored<'_> {
-    fn print(&self, builder: &DataDirBuilder, output: Output) {
+    fn print(&self, restore: &Restore, builder: &DataDirBuilder, output: Output) {
         let Contents {
             leases,
             users,
@@ -184,7 +175,7 @@ impl Restored<'_> {
         output::eprint_line(format_args!(
             "  etcd    {leases} leases, {users} users, {roles} roles; authentication is {auth}"
         ));
-        super::restore::print_revision(self.contents.revision, self.revision);
+        print_revision(restore, self.contents.revision, self.revision);
         let data = output::path(&builder.data);
         output::eprint_line(format_args!("  data    {data}"));
         output::eprint_line(format_args!("  start   {}", start_hint(&builder.data, "")));

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
+use hstore_backup::restore::timestamp;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Member;
+use hstore_core::revision_gaps::restored_at;
 use hstore_node::{Identity, Node, NodeConfig, NodeOptions};
 use hstore_runtime::data_dir::NodeLocation;
 use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
@@ -122,9 +124,15 @@ pub(super) async fn start(
     if record.forming {
         config.initial_voters = initial_voters.unwrap_or_default();
     }
+    if record.skips_revisions {
+        // Clients may have used a directory that was restored after this one.
+        config.first_revision = restored_at(timestamp::now());
+    }
     let node = start_node(options, &settings, config, &security, &threads)
         .await
         .map_err(|error| undo_rename(error, location, &record))?;
+    // The node ignores it once it has voted, so it can stay in the file until the next write.
+    record.skips_revisions = false;
     if record.forming {
         control.gate.set(Cause::Forming, true);
         node.pause_leases(true);

@@ -86,6 +86,23 @@ impl Store {
         self.lock_machine().clone()
     }
 
+    /// Applies [`Machine::extend_skip`] to the initial state of a cluster that has not run, and
+    /// replaces its initial snapshot. After a crash, this must be repeated.
+    pub fn extend_skip(&self, end: Revision) -> Result<(PathBuf, SnapshotHeader), StoreFault> {
+        {
+            let mut machine = self.lock_machine();
+            machine.extend_skip(end);
+            let mut shared = self.write();
+            shared.revision = machine.revision();
+            shared.compacted = machine.compacted();
+            shared.gaps.clone_from(machine.revision_gaps());
+            // The applied entry is the same, but the engine's state is outdated.
+            shared.flushed = None;
+        }
+        self.flush()?;
+        self.checkpoint()
+    }
+
     /// Makes `machine` the state of `cluster`, writes that cluster's initial snapshot and closes
     /// the store. `progress` receives the approximate bytes of each step.
     pub fn close_as_new_cluster(

@@ -49,7 +49,7 @@ fn restored_backup_forms_a_cluster_that_nodes_can_join() {
     assert!(lease["remaining"].as_u64().unwrap() > 3400, "{lease}");
     // Revisions continue after the gap, and history since the compaction is preserved.
     let next = two.put("next", "one");
-    assert_eq!(next, output["revision"].as_i64().unwrap() + 1);
+    assert!(next > output["revision"].as_i64().unwrap());
     let old = one.cli("get key/00 --rev 152 --output json").json();
     assert_eq!(old["mod_revision"], 152);
     one.cli("get key/00 --rev 149").failed(1, "compacted");

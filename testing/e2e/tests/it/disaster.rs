@@ -110,7 +110,7 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
     let survivor = world.join("n3", &nodes[0], flags);
     survivor.await_voters(1);
     assert_eq!(survivor.scan(b""), expected);
-    assert_eq!(survivor.put("after", "1"), raised + 1);
+    assert!(survivor.put("after", "1") > raised + 1);
     let lease = leased["lease"].as_str().unwrap();
     assert_contains(&survivor.cli(format!("lease show {lease}")).ok(), "leased");
     let stale = survivor.cli(format!("watch k0 --rev {}", revision + 1));

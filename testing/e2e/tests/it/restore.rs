@@ -16,9 +16,32 @@ fn restore_three_writes(world: &World) -> (Node, i64) {
     let restored = world.server("restore saved --name r1 --data data-r1 --json");
     let restored = restored.json();
     assert_eq!(restored["source_revision"], 4);
-    let first = restored["revision"].as_i64().unwrap();
-    assert!((1 << 40..1 << 52).contains(&first), "{first}");
-    (world.start("r1", ""), first)
+    let least = restored["revision"].as_i64().unwrap();
+    let node = world.start("r1", "");
+    let first = current_revision(&node);
+    assert!(
+        1 << 40 < least && least < first && first < 1 << 52,
+        "{first}"
+    );
+    (node, first)
+}
+
+fn current_revision(node: &Node) -> i64 {
+    until("the node serves", || node.kv().get("app/a").ok());
+    let status = node.cli("snapshot save current --force --json").json();
+    status["revision"].as_i64().unwrap()
+}
+
+#[test]
+fn only_the_first_start_skips_revisions() {
+    let world = World::new();
+    let (mut r1, first) = restore_three_writes(&world);
+    r1.kill();
+    // The revision is then known only from the initial snapshot.
+    fs::remove_dir_all(r1.data.join("store")).unwrap();
+    r1.restart();
+    assert_eq!(current_revision(&r1), first);
+    assert_eq!(r1.get("app/a"), "three");
 }
 
 #[test]

@@ -178,7 +178,8 @@ fn work(node: &Node, steps: usize, memory: &mut Memory, rng: &mut StdRng) -> Rev
     })
 }
 
-fn check(seed: u64, is_archive: bool) {
+/// With `is_reversed`, both restores come first, and the directory of the second starts first.
+fn check(seed: u64, is_archive: bool, is_reversed: bool) {
     let (world, mut memory) = (World::new(), Memory::default());
     let mut rng = StdRng::seed_from_u64(seed);
     let mut node = world.start("n1", "");
@@ -195,12 +196,22 @@ fn check(seed: u64, is_archive: bool) {
         });
     }
     work(&node, 8, &mut memory, &mut rng);
-    for steps in [12, 16] {
+    let restore = |data: &str, rng: &mut StdRng| {
+        let source = &sources[rng.random_range(0..sources.len())];
+        let command = format!("restore {source} --name n1 --data {data}");
+        world.server(command).ok();
+    };
+    if is_reversed {
+        restore("earlier", &mut rng);
+    }
+    for (steps, takes_earlier) in [(12, false), (16, is_reversed)] {
         node.kill();
         fs::remove_dir_all(&node.data).unwrap();
-        let source = &sources[rng.random_range(0..sources.len())];
-        let restore = format!("restore {source} --name n1 --data data-n1");
-        world.server(restore).ok();
+        if takes_earlier {
+            fs::rename(world.path("earlier"), &node.data).unwrap();
+        } else {
+            restore("data-n1", &mut rng);
+        }
         node.restart();
         until("the node serves", || node.kv().get("marker").ok());
         work(&node, steps, &mut memory, &mut rng);
@@ -211,10 +222,15 @@ fn check(seed: u64, is_archive: bool) {
 
 #[test]
 fn no_client_gets_a_wrong_result_across_two_restores_of_a_file() {
-    concurrently(&[1, 2], |seed| check(*seed, false));
+    concurrently(&[1, 2], |seed| check(*seed, false, false));
 }
 
 #[test]
 fn no_client_gets_a_wrong_result_across_two_restores_of_an_archive() {
-    concurrently(&[3, 4], |seed| check(*seed, true));
+    concurrently(&[3, 4], |seed| check(*seed, true, false));
+}
+
+#[test]
+fn no_client_gets_a_wrong_result_if_an_earlier_restore_starts_later() {
+    concurrently(&[5, 6], |seed| check(*seed, *seed == 6, true));
 }

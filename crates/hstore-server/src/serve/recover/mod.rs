@@ -144,7 +144,7 @@ async fn recover(
         assessment.check()?;
     }
     let details = assessment.json();
-    block_in_place(|| survivor.commit(bump))?;
+    block_in_place(|| survivor.commit(bump, args.bump_revision.is_some()))?;
     recovery::install(data)?;
     Ok(Some(details))
 }
@@ -233,7 +233,8 @@ fn confirm(survivor: &Survivor) -> Result<(), CommandError> {
 /// Describes the directory as it is now, because an earlier run may have done most of the work.
 fn print_result(data: &Path, details: Option<Value>, output: Output) -> Result<(), CommandError> {
     let identity = member_identity(data)?;
-    let name = StartRecord::read(data)?.unwrap_or_default().name;
+    let record = StartRecord::read(data)?.unwrap_or_default();
+    let name = record.name;
     let newest = snapshot::newest_unverified(&OsDisk::new(), &data.join("snapshots"));
     let newest = newest.map_err(|error| {
         let error = StoreError::from(error);
@@ -253,8 +254,13 @@ fn print_result(data: &Path, details: Option<Value>, output: Output) -> Result<(
         output::print_line(result);
         return Ok(());
     }
+    let or_later = if record.skips_revisions {
+        " or later"
+    } else {
+        ""
+    };
     output::print_line(format_args!(
-        "recovered: {name} is the only member of cluster {} ({}), at revision {revision}",
+        "recovered: {name} is the only member of cluster {} ({}), at revision {revision}{or_later}",
         identity.cluster_name, identity.cluster
     ));
     if let Some(kept) = kept {

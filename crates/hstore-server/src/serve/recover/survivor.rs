@@ -150,8 +150,9 @@ impl Survivor {
         (self.membership.members.len() > 1 && !is_moving).then_some(trust)
     }
 
-    /// Writes the new node's files and commits the recovery.
-    pub(super) fn commit(self, bump: u64) -> Result<(), CommandError> {
+    /// Writes the new node's files and commits the recovery. Unless `is_exact`, the first start
+    /// raises the revision further.
+    pub(super) fn commit(self, bump: u64, is_exact: bool) -> Result<(), CommandError> {
         let (mut machine, revision) = (self.store().machine(), self.store().revision());
         if removal::is_recorded(&self.data, &self.identity) || certificates::is_erased(&self.data) {
             replace_keys(&mut machine, &self.data)?;
@@ -186,7 +187,8 @@ impl Survivor {
         let path = self.data.join(files::FORMER_PEERS);
         files::write(&path, &addresses.join("\n"))?;
         keep_owner(&self.data, &path);
-        let record = new_record(self.record, self.identity.cluster);
+        let mut record = new_record(self.record, self.identity.cluster);
+        record.skips_revisions = !is_exact;
         let cluster = single_node_cluster(&identity, &record.name, index);
         let dir = self.staging.path();
         let total = self.replay.store().stats().used_bytes();
