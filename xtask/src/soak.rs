@@ -37,6 +37,7 @@ pub const ADDITIONAL_RUNS: &[&str] = &[
     "takeover --rounds 50",
     "sim --scenario progress --seeds 2000",
     "sim --scenario clocks --seeds 2000",
+    "sim --scenario slow-disks --seeds 2000",
 ];
 
 /// The runs that the runner executes itself.

@@ -3,18 +3,49 @@
 //! No timer affects safety: a wrong one can only cause or delay an election, a retry or a report.
 //! A *round trip* is the longest supported one, three quarters of the election timeout. The test
 //! checks every relation that a field states.
+//!
+//! The fields assume fast disks. A wait that includes syncs passes its field through
+//! [`Timing::with_sync`] or [`Timing::with_election`], which add the time that the fastest majority
+//! of the voters needs for them.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::config::NodeConfig;
+use crate::sync::Mutex;
 
-/// The timers of one node. All follow from its heartbeat interval and election timeout.
+/// The longest sync for which the timers allow. A slower disk counts as hung.
+const SYNC_MAX: Duration = Duration::from_secs(5);
+
+/// A sync may wait for one in progress, and either may be slower than the recent ones.
+const SYNC_FACTOR: u32 = 3;
+
+/// An election and its first commit take three syncs in a row, of which two may wait for another.
+const ELECTION_FACTOR: u32 = 6;
+
+/// How long the fastest majority of the voters needs for a sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SyncTime {
+    Reported(Duration),
+    /// No majority reports it, as in a large cluster or beside the previous release.
+    Guessed(Duration),
+}
+
+impl SyncTime {
+    pub(crate) fn bounded(self) -> Duration {
+        let (SyncTime::Reported(time) | SyncTime::Guessed(time)) = self;
+        time.min(SYNC_MAX)
+    }
+}
+
+/// The timers of one node. They follow from its heartbeat interval, its election timeout and the
+/// voters' disks.
 #[derive(Debug)]
 pub(crate) struct Timing {
     /// The time from which all ticks are counted.
     origin: Instant,
+    sync_time: Mutex<SyncTime>,
     /// The interval between heartbeats, unless a runtime setting overrides it.
     pub(crate) heartbeat: Duration,
     /// How late a heartbeat or a timer may be before a voter pings its leader.
@@ -27,7 +58,9 @@ pub(crate) struct Timing {
     /// The bound of the random delay of each campaign.
     pub(crate) election_jitter: Duration,
     /// The limit to which `election` grows while elections fail. Exceeds a pre-vote and a vote.
-    pub(crate) election_backoff_max: Duration,
+    election_backoff_max: Duration,
+    /// How long a candidate accepts a vote. Only the election timer ends a campaign.
+    pub(crate) vote: Duration,
     /// The wait for a campaign after the leader has resigned. With the jitter, it is less than
     /// `election`, after which the former leader campaigns.
     pub(crate) after_resignation: Duration,
@@ -95,12 +128,14 @@ impl Timing {
         let connect = ms(3000).max(2 * lease);
         Timing {
             origin: Instant::now(),
+            sync_time: Mutex::new(SyncTime::Guessed(Duration::ZERO)),
             heartbeat: config.heartbeat,
             overdue: ms(10),
             ping_min: ms(120),
             election,
             election_jitter: election / 4,
             election_backoff_max: 2 * lease,
+            vote: lease + SYNC_FACTOR * SYNC_MAX,
             after_resignation: election / 8,
             voter_poll: ms(300).max(lease / 3),
             lease,
@@ -122,6 +157,34 @@ impl Timing {
             duplicate_check: 2 * lease,
             transfer_at_stop: 2 * config.election_max,
         }
+    }
+
+    pub(crate) fn set_sync_time(&self, time: SyncTime) {
+        *self.sync_time.lock() = time;
+    }
+
+    pub(crate) fn sync_time(&self) -> SyncTime {
+        *self.sync_time.lock()
+    }
+
+    /// Extends a timer that waits for one sync of a majority.
+    pub(crate) fn with_sync(&self, timer: Duration) -> Duration {
+        timer + SYNC_FACTOR * self.sync_time().bounded()
+    }
+
+    /// Extends a timer that waits for an election and the new leader's first commit.
+    pub(crate) fn with_election(&self, timer: Duration) -> Duration {
+        timer + ELECTION_FACTOR * self.sync_time().bounded()
+    }
+
+    /// Returns the timeout of the election that follows a failed one. Unless the voters report their
+    /// disks, only its growth can make room for their syncs.
+    pub(crate) fn back_off(&self, timeout: Duration) -> Duration {
+        let limit = match self.sync_time() {
+            SyncTime::Reported(_) => self.election_backoff_max,
+            SyncTime::Guessed(_) => self.election_backoff_max.max(self.vote),
+        };
+        (timeout * 3 / 2).min(limit)
     }
 
     /// Returns the next multiple of `period` since the node started, which is at most `period` away.
@@ -208,6 +271,19 @@ mod tests {
         let it = Timing::new(&NodeOptions::for_server(config, None));
         let election = it.after_resignation + it.election_jitter + it.election;
         assert!(it.leader_check + it.commit_stall + election < Duration::from_secs(4));
+    }
+
+    #[test]
+    fn timers_follow_the_disks_up_to_a_bound() {
+        let config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
+        let it = Timing::new(&config);
+        let backoff_limit = || (0..20).fold(it.election, |timeout, _| it.back_off(timeout));
+        assert_eq!(backoff_limit(), it.vote);
+        it.set_sync_time(SyncTime::Reported(Duration::ZERO));
+        assert_eq!(backoff_limit(), it.election_backoff_max);
+        assert_eq!(it.with_election(it.lease), it.lease);
+        it.set_sync_time(SyncTime::Reported(Duration::from_hours(1)));
+        assert_eq!(it.with_sync(it.lease), it.vote);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::dist::deploy::DEPLOYMENTS;
 use crate::soak::{self, Size};
 
 /// The default size of the soak's runs, by their full size. The others have only one size.
-const SHORT_RUNS: [(&str, &str); 14] = [
+const SHORT_RUNS: [(&str, &str); 15] = [
     // CI runs the first 150 seeds.
     ("sim --seeds 1000", "sim --from 151 --seeds 250"),
     (
@@ -33,6 +33,10 @@ const SHORT_RUNS: [(&str, &str); 14] = [
     (
         "sim --scenario progress --seeds 2000",
         "sim --scenario progress --seeds 150 --no-regressions",
+    ),
+    (
+        "sim --scenario slow-disks --seeds 2000",
+        "sim --scenario slow-disks --seeds 150 --no-regressions",
     ),
     (
         "sim --scenario clocks --seeds 2000",

@@ -33,9 +33,9 @@ impl CatchUp {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         let timing = self.consensus.timing();
-        let limit = timing.catch_up;
         let mut confirmed_by = None;
         loop {
+            let limit = timing.with_election(timing.catch_up);
             let (started_at, was_caught_up) = (Instant::now(), self.members.is_caught_up());
             let due = timing.next_tick(timing.catch_up_interval);
             let leader = self.leader_process();

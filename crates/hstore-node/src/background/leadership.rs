@@ -49,7 +49,7 @@ impl LeaderCheck {
                 // Never at once: after a pause of this process, the next heartbeat restores the quorum.
                 let is_reachable = |voter| !self.monitor.is_unreachable(voter);
                 let grace = if state.membership.is_quorum(is_reachable) {
-                    timing.slow_quorum_grace
+                    timing.with_sync(timing.slow_quorum_grace)
                 } else {
                     timing.leader_check
                 };

@@ -41,6 +41,8 @@ impl Probes {
                 let targets = targets(self.consensus.node(), &state);
                 self.monitor.track(&targets);
                 update_fitness(&self.consensus, &self.monitor);
+                self.consensus
+                    .compare_sync_times(&state.membership, &self.monitor);
                 unreachable.retain(|peer| targets.contains(peer));
                 for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
                     probes.push(self.probe(peer, now));

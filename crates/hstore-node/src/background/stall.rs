@@ -73,6 +73,7 @@ impl StallCheck {
                 }
             }
             let stalled_for = |limit| -> BTreeSet<NodeId> {
+                let limit = timing.with_sync(limit);
                 let stalled = voters.iter().filter(|(_, it)| it.stalled_for >= limit);
                 stalled.map(|(node, _)| *node).collect()
             };

@@ -185,7 +185,7 @@ impl Members {
         leader.is_some_and(|leader| !self.monitor.is_inbound_only(leader))
             && !self.consensus.is_fenced()
             && self.is_caught_up()
-            && self.consensus.disk().problem().is_none()
+            && !self.consensus.disk().is_worse_than_others()
     }
 
     /// Polls the voters, and returns whether their responses permit the departure.

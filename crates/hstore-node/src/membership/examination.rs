@@ -52,7 +52,8 @@ impl Examiner {
             // A transfer pauses the writes until the successor has the whole log, and fails if that
             // takes a lease. This test comes last, so that its result still holds.
             let replicated = self.consensus.replicated_to(node);
-            timeout(self.consensus.timing().lease, replicated)
+            let timing = self.consensus.timing();
+            timeout(timing.with_sync(timing.lease), replicated)
                 .await
                 .or(Err(Unfit::Behind))?;
         }
@@ -67,7 +68,7 @@ impl Examiner {
                 .call(node, kind, Bytes::new(), Instant::now() + limit)
         };
         let test = async {
-            match call(kind::TEST_DISK, timing.disk_test).await {
+            match call(kind::TEST_DISK, timing.with_sync(timing.disk_test)).await {
                 Ok(body) => Ok(decode_grade(&body)),
                 // An earlier release. Its responses to heartbeats show that its disk is not hung.
                 Err(CallError::Rejected(it)) if it.code == ErrorCode::Unsupported => {

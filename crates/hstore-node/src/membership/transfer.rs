@@ -52,7 +52,7 @@ impl Transfers {
         }
     }
 
-    /// Gives up the leadership, and returns the new leader if there is one within a lease. After an
+    /// Gives up the leadership, and returns the new leader if one is elected in time. After an
     /// error, this call has changed nothing.
     pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<Option<NodeId>, OpError> {
         if !self.consensus.is_leader() {
@@ -82,7 +82,8 @@ impl Transfers {
             tracing::warn!(%to, "the successor did not take over the leadership in time");
             let (mut failed, now) = (self.failed.lock(), Instant::now());
             failed.retain(|_node, until| now < *until);
-            failed.insert(to, now + self.consensus.timing().successor_pause);
+            let timing = self.consensus.timing();
+            failed.insert(to, now + timing.with_election(timing.successor_pause));
         }
         Ok(leader)
     }
@@ -208,7 +209,10 @@ impl Transfers {
                 }
             }
         };
-        timeout(self.consensus.timing().lease, elected).await.ok()
+        let timing = self.consensus.timing();
+        timeout(timing.with_election(timing.lease), elected)
+            .await
+            .ok()
     }
 }
 

@@ -228,7 +228,8 @@ impl Node {
         {
             return Err(failed());
         }
-        let limit = Instant::now() + self.shared.consensus.timing().successor_pause;
+        let timing = self.shared.consensus.timing();
+        let limit = Instant::now() + timing.with_election(timing.successor_pause);
         let arrived = timeout_at(limit.min(deadline), self.wait_for_leader(to, before)).await;
         match (arrived, reply) {
             (Ok(leader), _) | (Err(_), OpReply::NewLeader(leader)) => Ok(leader),

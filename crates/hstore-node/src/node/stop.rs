@@ -27,7 +27,9 @@ impl Node {
         if shared.shutdown.reason().is_none() {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
             if shared.consensus.leader_state().role == Role::Leader {
-                let limit = half.min(Instant::now() + shared.consensus.timing().transfer_at_stop);
+                let timing = shared.consensus.timing();
+                let limit =
+                    half.min(Instant::now() + timing.with_election(timing.transfer_at_stop));
                 let transfer = shared.transfers.hand_over(Reason::Departure);
                 let transfer = shared.tasks.seeded("transfer", transfer);
                 if !matches!(timeout_at(limit, transfer).await, Ok(Ok(Some(_)))) {

@@ -21,7 +21,7 @@ pub(crate) use frame::{
     Rejection, RpcRequest, RpcResponse, decode, decode_request, encode, read_frame,
 };
 pub(crate) use link_test::{LinkFault, test_link};
-pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport};
+pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport, SyncReport};
 pub(crate) use overlap::Overlap;
 pub use round_trips::RoundTrips;
 pub(crate) use rpc::{CallError, RpcClient};

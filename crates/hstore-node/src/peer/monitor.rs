@@ -88,6 +88,19 @@ pub(crate) struct Report {
     /// Absent before release 0.5.0.
     #[prost(message, optional, tag = "41")]
     pub(crate) clock: Option<ClockReading>,
+    /// Absent before release 0.6.0.
+    #[prost(message, optional, tag = "42")]
+    pub(crate) syncs: Option<SyncReport>,
+}
+
+/// How long recent syncs have taken.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct SyncReport {
+    #[prost(uint64, tag = "1")]
+    pub(crate) own_ms: u64,
+    /// The time of the fastest majority, if that reports to this member.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) majority_ms: Option<u64>,
 }
 
 /// A member's use of its disk and its quota.
@@ -330,6 +343,16 @@ impl Monitor {
         let peers = self.peers.lock();
         let (report, _sent) = peers.get(&node)?.report.as_ref()?;
         Some(report.clone())
+    }
+
+    /// Returns the sync times of the peers whose latest probe succeeded.
+    pub(crate) fn sync_reports(&self) -> BTreeMap<NodeId, SyncReport> {
+        let peers = self.peers.lock();
+        let times = peers.iter().filter_map(|(node, peer)| {
+            let (report, _sent) = peer.report.as_ref()?;
+            Some((*node, report.syncs?))
+        });
+        times.collect()
     }
 
     /// Returns whether a peer has just reported that it is a replica.

@@ -291,7 +291,8 @@ impl Proposer {
             for stream in [&mut self.stream, &mut self.retired].into_iter().flatten() {
                 stream.sweep();
             }
-            let limit = self.consensus.timing().voter_stall;
+            let timing = self.consensus.timing();
+            let limit = timing.with_sync(timing.voter_stall);
             if self.stream.as_ref().is_some_and(|it| it.has_stalled(limit)) {
                 self.monitor.record_stall();
             }

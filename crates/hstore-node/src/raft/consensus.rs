@@ -154,7 +154,7 @@ impl Consensus {
 
     /// Returns whether this node should lead only if no other one can.
     pub(crate) fn avoids_leadership(&self) -> bool {
-        self.disk.is_unhealthy() || self.fitness.is_unfit()
+        self.disk.is_worse_than_others() || self.fitness.is_unfit()
     }
 
     /// Returns whether this node refuses entries and snapshots for lack of memory.
@@ -544,6 +544,8 @@ pub(super) struct Contact {
     pub(super) newest: Option<Vote>,
     /// The last leader that resigned, possibly this node. Its delayed appends are not contact.
     pub(super) resigned: Option<Vote>,
+    /// When the leader last announced a transfer to another node.
+    pub(super) transferred_at: Option<Instant>,
     /// When this node itself last became the leader.
     pub(super) elected: Option<(Vote, Instant)>,
 }

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - Time is counted in samples, so a paused or starved process does not blame its disk.
 //! - Sampling waits for neither the disk nor openraft, which stops while it saves a vote.
+//! - A disk that is as slow as the other voters' is reported, but is no reason to avoid this node.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -49,6 +50,8 @@ struct Tracker {
     current: u32,
     /// The samples that saw the slow operations directly before it.
     earlier: u32,
+    /// The samples that saw each of the last two operations.
+    recent: [u32; 2],
 }
 
 impl Tracker {
@@ -58,6 +61,10 @@ impl Tracker {
         if count > 0 {
             let continues = count == 1 && self.current >= SLOW;
             self.earlier = if continues { self.total() } else { 0 };
+            self.recent = match count {
+                1 => [self.recent[1], self.current],
+                _ => [self.current, 0],
+            };
             (self.completed, self.current) = (activity.completed, 0);
         }
         self.current = match activity.pending {
@@ -85,11 +92,26 @@ struct State {
     problem: Option<String>,
     /// Why it lacks space.
     shortage: Option<String>,
+    /// The samples that a majority of the voters may need for a sync.
+    allowance: u32,
+    /// Whether the other voters' syncs are about as slow as this node's.
+    is_typical: bool,
 }
 
 impl State {
     fn any_problem(&self) -> Option<&String> {
         self.problem.as_ref().or(self.shortage.as_ref())
+    }
+
+    /// Returns whether the problem is one that the other voters do not share.
+    fn is_worse_than_others(&self) -> bool {
+        let is_shared = self.is_typical && !self.is_pending_beyond(BLOCKED);
+        self.shortage.is_some() || self.problem.is_some() && !is_shared
+    }
+
+    /// Returns whether an operation has taken `samples` longer than a majority's sync may.
+    fn is_pending_beyond(&self, samples: u32) -> bool {
+        self.longest_pending() >= samples + self.allowance
     }
 
     fn longest_pending(&self) -> u32 {
@@ -116,6 +138,25 @@ pub(crate) struct DiskHealth {
 impl DiskHealth {
     pub(crate) fn is_unhealthy(&self) -> bool {
         self.is_unhealthy.load(Relaxed)
+    }
+
+    /// Returns whether the disk is unhealthy, and the other voters' disks may not be.
+    pub(crate) fn is_worse_than_others(&self) -> bool {
+        self.is_unhealthy() && self.state.lock().is_worse_than_others()
+    }
+
+    /// Returns the whole sampling intervals that the longest of the recent syncs has taken.
+    pub(super) fn sync_samples(&self) -> u32 {
+        let Tracker {
+            current, recent, ..
+        } = self.state.lock().trackers[0];
+        current.max(recent[0]).max(recent[1]).saturating_sub(1)
+    }
+
+    /// Records what is known of the other voters' disks; see `sync_times`.
+    pub(super) fn set_context(&self, allowance: u32, is_typical: bool) {
+        let mut state = self.state.lock();
+        (state.allowance, state.is_typical) = (allowance, is_typical);
     }
 
     /// Returns why the disk is unhealthy, if it is.
@@ -158,9 +199,9 @@ impl DiskHealth {
     /// clearly better than this disk, so that leadership does not circle among slow ones.
     pub(crate) fn successor_grade(&self) -> Option<Grade> {
         let state = self.state.lock();
-        state.any_problem()?;
         match state.longest_pending() {
-            BLOCKED.. => Some(Grade::Unhealthy),
+            _ if !state.is_worse_than_others() => None,
+            _ if state.is_pending_beyond(BLOCKED) => Some(Grade::Unhealthy),
             ANY_HEALTHY_SUCCESSOR.. => Some(Grade::Healthy),
             _ if state.shortage.is_some() => Some(Grade::Healthy),
             SLOW.. => Some(Grade::Fast),
@@ -169,7 +210,7 @@ impl DiskHealth {
     }
 
     /// Updates the verdict. Returns whether the disk needs an operation, because a slow disk would
-    /// otherwise recover by being idle.
+    /// otherwise recover by being idle. The first activity is that of the WAL's syncs.
     pub(super) fn sample(&self, activities: [(&str, Activity); 3], interval: Duration) -> bool {
         let state = &mut *self.state.lock();
         state.calm = state.calm.map(|calm| calm + 1).filter(|calm| *calm < FAST);
@@ -203,8 +244,10 @@ impl DiskHealth {
 
     /// Decides after a sample whether requests stop waiting for the disk.
     pub(super) fn update_blocked(&self, is_leader: bool, is_saving_vote: bool) {
-        let pending = self.state.lock().longest_pending();
-        let is_hung = pending >= BLOCKED && !is_leader || pending >= UNHEALTHY && is_saving_vote;
+        let state = self.state.lock();
+        let is_hung = state.is_pending_beyond(BLOCKED) && !is_leader
+            || state.is_pending_beyond(UNHEALTHY) && is_saving_vote;
+        drop(state);
         self.is_hung.store(is_hung, Relaxed);
         let is_blocked = is_hung || self.admission.refused().is_some() && !is_leader;
         self.is_blocked.store(is_blocked, Relaxed);
@@ -215,16 +258,16 @@ impl DiskHealth {
 
     /// Returns whether an operation has been pending for so long that a test would only wait.
     pub(super) fn is_stuck(&self) -> bool {
-        self.state.lock().longest_pending() >= UNHEALTHY
+        self.state.lock().is_pending_beyond(UNHEALTHY)
     }
 
     /// Grades the disk, given whether it has just completed a sync quickly.
     pub(super) fn grade(&self, is_fast: bool) -> Grade {
         let state = self.state.lock();
-        match (state.any_problem(), state.calm) {
-            (Some(_), _) => Grade::Unhealthy,
-            (None, None) if is_fast => Grade::Fast,
-            (None, _) => Grade::Healthy,
+        match state.calm {
+            _ if state.is_worse_than_others() => Grade::Unhealthy,
+            None if is_fast => Grade::Fast,
+            _ => Grade::Healthy,
         }
     }
 }

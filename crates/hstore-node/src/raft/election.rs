@@ -3,6 +3,8 @@
 //! This module only decides when to campaign. Raft's voting rules decide the winner, so a wrong
 //! timer can cost availability but not safety.
 
+use std::time::Duration;
+
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
@@ -32,8 +34,10 @@ impl Consensus {
         let mut changes = self.changes();
         let mut vote = self.vote();
         let mut leader_vote: Option<Vote> = None;
-        // Grows while elections fail, so that one eventually completes on slow disks or links.
+        // Grows while elections fail, so that one eventually completes on slow links.
         let mut timeout = election;
+        // When the election in which this node has voted would have ended with fast disks.
+        let mut election_end = None;
         let (mut skipped, mut has_postponed) = (0, false);
         let mut due = Instant::now();
         if !self.is_sole_voter() {
@@ -48,8 +52,10 @@ impl Consensus {
                     timeout = election;
                 }
                 due = now + timeout + jitter();
+                election_end = (!vote.committed).then_some(due);
+                self.contact.lock().transferred_at = None;
                 if !vote.committed {
-                    timeout = (timeout * 3 / 2).min(self.timing.election_backoff_max);
+                    timeout = self.timing.back_off(timeout);
                 }
             }
             if let Some(former) = leader_vote.take_if(|leader_vote| *leader_vote != vote) {
@@ -59,7 +65,10 @@ impl Consensus {
             if is_leader && vote.committed && leader_vote.replace(vote).is_none() {
                 self.contact.lock().elected = Some((vote, now));
             }
-            if now >= due {
+            if now >= due && self.awaits_syncs(election_end) {
+                // The wait is judged again, because a voter with a faster disk may return.
+                due = now + self.timing.disk_sample + jitter();
+            } else if now >= due {
                 // A late timer means that this process was paused, and the leader may have been too.
                 let is_late = vote.committed && now - due > self.timing.election_jitter;
                 has_postponed = is_late && !has_postponed;
@@ -87,11 +96,20 @@ impl Consensus {
         }
     }
 
+    /// Returns whether an election may only be waiting for disks, so that another would undo it.
+    fn awaits_syncs(&self, election_end: Option<Instant>) -> bool {
+        let since = election_end.max(self.contact.lock().transferred_at);
+        // openraft would start the campaign right after the sync, whatever has happened by then.
+        self.log.writer().is_saving_vote()
+            || since.is_some_and(|it| it.elapsed() < self.timing.with_sync(Duration::ZERO))
+    }
+
     /// Returns whether this leader was elected so recently that a healthy member may not have
     /// responded to it yet.
     pub(crate) fn is_newly_elected(&self) -> bool {
         let (current, elected) = (self.vote(), self.contact.lock().elected);
-        elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < self.timing.election)
+        let limit = self.timing.with_sync(self.timing.election);
+        elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < limit)
     }
 
     /// Starts an election. openraft ignores it on a node that is known to be a learner.
@@ -122,7 +140,8 @@ impl Consensus {
     /// Steps down, and leaves the next election to the others. Unlike a transfer, this needs no
     /// successor with the whole log. The entries that only this node has are discarded.
     pub(crate) async fn give_way(&self) {
-        *self.fitness.paused_until.lock() = Some(Instant::now() + self.timing.successor_pause);
+        let pause = self.timing.with_election(self.timing.successor_pause);
+        *self.fitness.paused_until.lock() = Some(Instant::now() + pause);
         self.step_down().await;
     }
 

@@ -173,7 +173,7 @@ impl FastFailover {
             let ahead = agreeing.iter().filter(|other| !is_leader && **other > own);
             let ahead = u32::try_from(ahead.count()).unwrap_or(u32::MAX);
             agreed.extend(agreeing);
-            sleep(STAGGER * ahead).await;
+            sleep(self.consensus.timing.with_sync(STAGGER) * ahead).await;
             if self.consensus.leader_vote() != Some(*vote) {
                 return false;
             }
@@ -232,9 +232,7 @@ impl Consensus {
     /// and any other node becomes free to vote.
     pub(super) async fn assume_transfer(&self, vote: Vote, to: NodeId) {
         let request = TransferLeaderRequest::new(vote, to.0, self.last_log());
-        // The target waits until its log is synced.
-        self.sync_deferred();
-        if let Err(fatal) = self.raft.handle_transfer_leader(request).await {
+        if let Err(fatal) = self.apply_transfer(request).await {
             tracing::debug!("cannot start an election: {fatal}");
         }
     }

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, NodeId};
-use openraft::raft::AppendError;
+use openraft::errors::Fatal;
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ use super::append_connection::{AppendReader, SyncedEntries};
 use super::codec::encode_payload;
 use super::consensus::Consensus;
 use super::election::NO_SUCCESSOR;
-use super::types::core_log_id;
+use super::types::{TypeConfig, core_log_id};
 use super::wire;
 use crate::damage::Cause;
 use crate::env::Duplex;
@@ -49,9 +50,24 @@ impl Consensus {
         if *request.to_node_id() == NO_SUCCESSOR {
             self.record_resignation(*request.from_leader());
         }
+        let handled = self.apply_transfer(request).await;
+        handled.map(|()| Bytes::new()).map_err(stopped)
+    }
+
+    /// Campaigns if this node is the target of the transfer, and otherwise becomes free to vote.
+    pub(super) async fn apply_transfer(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<(), Fatal<TypeConfig>> {
         self.sync_deferred();
-        let handled = self.raft.handle_transfer_leader(request).await;
-        handled.map(|_accepted| Bytes::new()).map_err(stopped)
+        let to = *request.to_node_id();
+        if to == self.node.0 {
+            // openraft waits only for a lease until the log is synced. An error stops the node.
+            let _stopped = self.log.writer().durable().await;
+        } else if to != NO_SUCCESSOR && *request.from_leader() == self.vote() {
+            self.contact.lock().transferred_at = Some(Instant::now());
+        }
+        self.raft.handle_transfer_leader(request).await.map(drop)
     }
 
     pub(crate) async fn handle_heartbeat(&self, body: &Bytes) -> Result<Bytes, Rejection> {

@@ -477,7 +477,15 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let saved = self.vote.lock().map(|it| it.leader_id);
         self.check(saved <= Some(vote.leader_id), "the vote would go back")?;
-        if !injected_bugs::is_enabled(Bug::VoteNotPersisted) {
+        if injected_bugs::is_enabled(Bug::VoteNotPersisted) {
+            // The vote is kept only in memory.
+        } else if saved == Some(vote.leader_id) {
+            // The candidate of the durable vote has won. Votes are ordered by term and candidate
+            // first, so both forms refuse the same requests of other nodes, and a crash that loses
+            // this one breaks no promise. No entry precedes it: this node has accepted none since
+            // it synced that vote.
+            self.writer.defer_vote(codec::encode_vote(vote));
+        } else {
             self.writer.save_vote(codec::encode_vote(vote)).await?;
         }
         *self.vote.lock() = Some(*vote);

@@ -59,6 +59,10 @@ struct Queue {
     stats: WalStats,
     /// The newest vote, whether it is written or queued.
     vote: Option<Bytes>,
+    /// Whether `vote` is not queued yet, but waits for the next append.
+    is_vote_deferred: bool,
+    /// Whether `save_vote` is waiting for the disk.
+    is_saving_vote: bool,
     /// The last durable entry.
     synced: Option<LogIndex>,
     /// The number of batches written.
@@ -110,6 +114,11 @@ impl LogWriter {
         }
         let mut queue = self.queue.lock();
         queue.unwritten.extend(entries.iter().cloned());
+        if std::mem::take(&mut queue.is_vote_deferred)
+            && let Some(vote) = queue.vote.clone()
+        {
+            queue.waiting.push(Change::Vote(vote, oneshot::channel().0));
+        }
         let is_deferred = queue.deferred.as_ref().is_some_and(|deferred| {
             !entries.is_empty() && entries.iter().all(|entry| deferred.contains(&entry.id))
         });
@@ -143,8 +152,24 @@ impl LogWriter {
 
     /// Saves a vote; it is durable when this returns.
     pub(crate) async fn save_vote(&self, vote: Bytes) -> io::Result<()> {
-        self.queue.lock().vote = Some(vote.clone());
-        self.submit_and_wait(|done| Change::Vote(vote, done)).await
+        {
+            let mut queue = self.queue.lock();
+            queue.vote = Some(vote.clone());
+            (queue.is_vote_deferred, queue.is_saving_vote) = (false, true);
+        }
+        let saved = self.submit_and_wait(|done| Change::Vote(vote, done)).await;
+        self.queue.lock().is_saving_vote = false;
+        saved
+    }
+
+    /// Saves a vote with the next append, and so without a sync of its own.
+    pub(super) fn defer_vote(&self, vote: Bytes) {
+        let mut queue = self.queue.lock();
+        (queue.vote, queue.is_vote_deferred) = (Some(vote), true);
+    }
+
+    pub(super) fn is_saving_vote(&self) -> bool {
+        self.queue.lock().is_saving_vote
     }
 
     /// Forces a write and a sync that change nothing.

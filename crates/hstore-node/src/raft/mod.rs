@@ -2,7 +2,7 @@
 //! `runtime::seeded`. The rest of the node calls [`Consensus`] with `hstore_core` types.
 //!
 //! Invariants (ADR 0001):
-//! - A vote is durable before its response is sent.
+//! - A vote is durable before its response is sent. Whether its candidate has won need not be.
 //! - All log changes go through a single writer.
 //! - An append completes only after it is synced.
 //! - A read is confirmed by a quorum contacted after the read began, never by a lease.
@@ -53,6 +53,7 @@ mod snapshot_inbox;
 mod state_machine;
 #[cfg(test)]
 mod storage_tests;
+mod sync_times;
 mod types;
 pub(crate) mod wire;
 

@@ -5,7 +5,7 @@
 //! delays them. Each snapshot transfer has its own connection.
 //!
 //! Invariants:
-//! - Every RPC completes within `soft_ttl`.
+//! - Every RPC has a time limit.
 //! - An append stream fails only if it makes no progress, however slow its link is.
 //! - A stream's responses arrive in request order. A connection is never reused after an error or
 //!   an unexpected response.
@@ -47,6 +47,7 @@ use super::wire;
 use crate::env::{Class, TransportError};
 use crate::peer::{CallError, RpcClient, kind};
 use crate::sync::{expired, or_pending};
+use crate::timing::Timing;
 
 /// No request is read while this much is unacknowledged, which bounds the memory at both ends.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
@@ -65,8 +66,7 @@ type StreamItem = Result<wire::AppendResult, RpcError>;
 pub(crate) struct Network {
     pub(super) rpc: RpcClient,
     pub(super) snapshots: SnapshotFiles,
-    pub(super) append_timeout: Duration,
-    pub(super) connect_timeout: Duration,
+    pub(super) timing: Arc<Timing>,
     /// Replication progress, available once openraft has started.
     pub(super) progress: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>>>,
     /// The membership, available once openraft has started.
@@ -77,6 +77,10 @@ pub(crate) struct Network {
 }
 
 impl Network {
+    fn append_timeout(&self) -> Duration {
+        self.timing.with_sync(self.timing.append)
+    }
+
     /// Returns the index of the last entry that a follower acknowledged to this leader.
     fn acknowledged(&self, follower: NodeId) -> Option<u64> {
         let progress = self.progress.get()?.borrow_watched();
@@ -129,8 +133,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    async fn call(&self, kind: u32, body: Bytes, option: &RPCOption) -> Result<Bytes, RpcError> {
-        let ttl = option.soft_ttl();
+    async fn call(&self, kind: u32, body: Bytes, ttl: Duration) -> Result<Bytes, RpcError> {
         let deadline = Instant::now() + ttl;
         let response = self.network.rpc.call(self.target, kind, body, deadline);
         response.await.map_err(|error| match error {
@@ -146,10 +149,10 @@ impl Client {
         &self,
         kind: u32,
         request: &VoteRequest<TypeConfig>,
-        option: &RPCOption,
+        ttl: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let body = wire::encode_vote_request(request);
-        let response = wire::decode_vote_response(&self.call(kind, body, option).await?);
+        let response = wire::decode_vote_response(&self.call(kind, body, ttl).await?);
         response.ok_or_else(|| network_error("malformed vote response"))
     }
 
@@ -163,7 +166,7 @@ impl Client {
             let request = input.next().await?;
             let mut frames = wire::encode_append(&request, false);
             let body = frames.swap_remove(0);
-            let response = match client.call(kind::HEARTBEAT, body, &option).await {
+            let response = match client.call(kind::HEARTBEAT, body, option.soft_ttl()).await {
                 Ok(response) => wire::decode_append_result(&response)
                     .ok_or_else(|| network_error("malformed heartbeat response"))
                     .and_then(|response| client.check_conflict(response.result)),
@@ -213,7 +216,7 @@ impl Client {
         let result = tokio::select! {
             biased;
             result = directory.connect(self.target, Class::Append) => Some(result),
-            _ = timeout_at(start + self.network.connect_timeout, purge_waits) => None,
+            _ = timeout_at(start + self.network.timing.connect, purge_waits) => None,
         };
         match result {
             Some(Ok(duplex)) => Ok(AppendConnection::new(
@@ -236,7 +239,7 @@ impl Client {
         connection: &mut AppendConnection,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> StreamItem {
-        let ttl = self.network.append_timeout;
+        let ttl = self.network.append_timeout();
         connection.send(request, false);
         let event = timeout_at(Instant::now() + ttl, connection.next_event()).await;
         match event.map_err(|_elapsed| self.timeout(ttl))?? {
@@ -321,6 +324,8 @@ where
                     self.announcer.on_response(commits_early, !is_unwatched);
                     return Some(self.client.check_conflict(response));
                 }
+                // The followers may have reported slower syncs meanwhile.
+                Step::Timeout if self.deadline() > Some(Instant::now()) => {}
                 Step::Timeout => return Some(Err(self.client.timeout(self.timeout()))),
             }
         }
@@ -332,12 +337,13 @@ where
         } else {
             TRANSFER_TIME_PER_KIB
         };
-        self.client.network.append_timeout + per_kib * (self.in_flight.oldest_bytes() >> 10) as u32
+        self.client.network.append_timeout()
+            + per_kib * (self.in_flight.oldest_bytes() >> 10) as u32
     }
 
     fn deadline(&self) -> Option<Instant> {
         if ExtensionBug::AppendsIgnoreBandwidth.is_enabled() {
-            return Some(self.in_flight.oldest()? + self.client.network.append_timeout);
+            return Some(self.in_flight.oldest()? + self.client.network.append_timeout());
         }
         Some(self.waiting_since? + self.timeout())
     }
@@ -487,9 +493,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(kind::VOTE, &request, &option).await
+        // A voter responds only after its sync.
+        let ttl = self.network.timing.vote;
+        self.request_vote(kind::VOTE, &request, ttl).await
     }
 
     async fn pre_vote(
@@ -497,7 +505,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(kind::PRE_VOTE, &request, &option).await
+        self.request_vote(kind::PRE_VOTE, &request, option.soft_ttl())
+            .await
     }
 
     async fn full_snapshot(
@@ -514,7 +523,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             self.target,
             vote,
             snapshot,
-            option.soft_ttl(),
+            // An installation takes about as many syncs as an election.
+            self.network.timing.with_election(option.soft_ttl()),
         );
         tokio::select! {
             biased;
@@ -529,7 +539,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let body = wire::encode_transfer(&request);
-        self.call(kind::TRANSFER, body, &option).await?;
+        self.call(kind::TRANSFER, body, option.soft_ttl()).await?;
         Ok(Ok(()))
     }
 }

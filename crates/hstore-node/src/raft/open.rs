@@ -67,8 +67,7 @@ impl ConsensusBuilder<'_> {
         let network = Network {
             rpc,
             snapshots: snapshots.clone(),
-            append_timeout: timing.append,
-            connect_timeout: timing.connect,
+            timing: timing.clone(),
             progress: Arc::default(),
             server: Arc::default(),
             followers: Followers::default(),

@@ -52,6 +52,7 @@ impl Shared {
             cannot_commit: !self.blocking_voters.lock().is_empty(),
             is_caught_up: Some(self.members.is_caught_up()),
             clock: Some(self.consensus.cluster_clock().reading()),
+            syncs: Some(self.consensus.sync_report()),
             applied: self.consensus.applied().borrow().index().0,
         })
     }

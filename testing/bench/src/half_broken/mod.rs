@@ -28,10 +28,10 @@ const SETTLING_TIME: Duration = Duration::from_secs(4);
 
 const SMALL_MEMORY_BYTES: u64 = 256 << 20;
 
-/// Delays every second `fdatasync` of each thread by 100 ms. strace needs to stop a new thread once
-/// before it can filter its calls, and both servers call `sigaltstack` when a thread starts.
-const UNEVEN_SYNCS: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \
-    -e trace=fdatasync,sigaltstack -e inject=fdatasync:delay_enter=100000:when=2+2";
+/// Delays system calls as the next argument says. strace needs to stop a new thread once before it
+/// can filter its calls, and both servers call `sigaltstack` when a thread starts.
+const STRACE: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \
+    -e trace=fsync,fdatasync,sigaltstack -e";
 
 const SMALL_PUT: Request = Request::Put { value_bytes: 16 };
 
@@ -41,10 +41,24 @@ enum Condition {
     SilentNameServer,
     SilentIpv6,
     UnevenSyncs,
+    SlowDisks,
     WrongMtu,
     SmallFollower,
     FullLogPipes,
     LaggingTarget,
+}
+
+impl Condition {
+    /// Returns the command under which every member runs.
+    fn wrapper(self) -> Vec<String> {
+        let delay = match self {
+            Condition::UnevenSyncs => "inject=fdatasync:delay_enter=100000:when=2+2",
+            Condition::SlowDisks => "inject=fsync,fdatasync:delay_enter=600000",
+            _ => return Vec::new(),
+        };
+        let words = STRACE.split(' ').chain([delay]);
+        words.map(str::to_owned).collect()
+    }
 }
 
 #[derive(clap::Args)]
@@ -117,9 +131,7 @@ async fn run(
     network.repair()?;
     let mut members = Members::prepare(system.program(&runner.binaries), &runner.binaries)?;
     for host in 0..HOSTS {
-        if condition == Condition::UnevenSyncs {
-            members.wrappers[host] = UNEVEN_SYNCS.split(' ').map(str::to_owned).collect();
-        }
+        members.wrappers[host] = condition.wrapper();
         members.start(network, host)?;
     }
     members.wait_until_formed().await?;
@@ -226,7 +238,7 @@ async fn begin(
 ) -> Result<()> {
     let leader = members.connect(roles.leader);
     match condition {
-        Condition::Healthy | Condition::UnevenSyncs => return Ok(()),
+        Condition::Healthy | Condition::UnevenSyncs | Condition::SlowDisks => return Ok(()),
         Condition::WrongMtu => return Network::lower_mtu(roles.leader),
         Condition::SilentNameServer => network.silence_first_name_server()?,
         Condition::SilentIpv6 => network.publish_silent_ipv6()?,

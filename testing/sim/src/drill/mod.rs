@@ -10,6 +10,7 @@ mod links;
 mod losses;
 mod open_loop;
 mod progress;
+mod slow_disks;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(crate) const FOLLOWER_COMMIT: &str = "follower-commit";
 pub(crate) const LINKS: &str = "links";
 pub(crate) const LOSSES: &str = "losses";
 pub(crate) const PROGRESS: &str = "progress";
+pub(crate) const SLOW_DISKS: &str = "slow-disks";
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -53,6 +55,7 @@ pub(crate) async fn run(world: &World, plan: &Plan, seed: u64) -> Option<Vec<Str
         LINKS => Box::pin(links::run(&mut drill)).await,
         LOSSES => Box::pin(losses::run(&mut drill)).await,
         PROGRESS => Box::pin(progress::run(&mut drill)).await,
+        SLOW_DISKS => Box::pin(slow_disks::run(&mut drill)).await,
         _ => return None,
     };
     Some(result.err().into_iter().chain(world.panics()).collect())
@@ -73,6 +76,12 @@ impl Drill<'_> {
 
     fn node(&self, host: usize) -> Node {
         self.world.node(host).expect("the host is running")
+    }
+
+    fn newest_term(&self) -> u64 {
+        let nodes = self.world.running();
+        let terms = nodes.iter().map(|it| it.status().standing.term.0);
+        terms.max().unwrap_or(0)
     }
 
     /// Writes a new key with an incompressible value, through the leader.

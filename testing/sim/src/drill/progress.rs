@@ -142,24 +142,24 @@ async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
     let clients =
         clients(drill, condition).map(|it| (it, tokio::spawn(it.run(world.clone(), changed.end))));
     sleep_until(started_at).await;
-    let term = newest_term(drill);
+    let term = drill.newest_term();
     impose(drill, condition);
     sleep_until(alone.start).await;
     // Only a leader with faulty links has to go at first.
     let is_leader_faulty = matches!(condition, Condition::WrongMtu { host: 0, .. });
     let term = if is_leader_faulty {
-        newest_term(drill)
+        drill.newest_term()
     } else {
         term
     };
     sleep_until(alone.end).await;
-    let mut elections = newest_term(drill) - term;
+    let mut elections = drill.newest_term() - term;
     sleep_until(changed_at).await;
     change_leader(drill, incident).await;
     sleep_until(changed.start).await;
-    let term = newest_term(drill);
+    let term = drill.newest_term();
     sleep_until(changed.end).await;
-    elections += newest_term(drill) - term;
+    elections += drill.newest_term() - term;
     for (client, running) in clients {
         let results = running.await.expect("a client does not panic");
         let can_read = client.value_bytes.is_none() && has_committed_entries(drill, client.host);
@@ -284,13 +284,4 @@ fn has_committed_entries(drill: &Drill<'_>, host: usize) -> bool {
     let (last, nodes) = (drill.node(host).status().last, drill.world.running());
     let mut committed = nodes.iter().filter_map(|it| it.status().committed);
     committed.all(|id| Some(id.index) <= last)
-}
-
-fn newest_term(drill: &Drill<'_>) -> u64 {
-    let nodes = drill.world.running();
-    nodes
-        .iter()
-        .map(|it| it.status().standing.term.0)
-        .max()
-        .unwrap_or(0)
 }

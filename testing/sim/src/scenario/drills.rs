@@ -1,10 +1,10 @@
 //! The plans of [`crate::drill`], which chooses its own faults and workload.
 
 use super::{Scenario, swarm};
-use crate::drill::{CLOCKS, FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS};
+use crate::drill::{CLOCKS, FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS, SLOW_DISKS};
 use crate::plan::Plan;
 
-pub(super) fn all() -> [Scenario; 5] {
+pub(super) fn all() -> [Scenario; 6] {
     [
         Scenario {
             name: CLOCKS,
@@ -38,6 +38,18 @@ pub(super) fn all() -> [Scenario; 5] {
             plan: |seed| Plan {
                 nodes: if seed.is_multiple_of(5) { 5 } else { 3 },
                 ..plan(PROGRESS, seed)
+            },
+        },
+        Scenario {
+            name: SLOW_DISKS,
+            about: "the leader changes while every sync takes up to 3 s",
+            plan: |seed| Plan {
+                nodes: match seed % 25 {
+                    0 => 11,
+                    1..8 => 5,
+                    _ => 3,
+                },
+                ..plan(SLOW_DISKS, seed)
             },
         },
     ]

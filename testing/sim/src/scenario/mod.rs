@@ -86,7 +86,7 @@ mod tests {
     fn scenarios_have_unique_names_and_deterministic_plans() {
         let names: BTreeSet<&str> = all().iter().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().len());
-        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 17);
+        assert_eq!(all().len(), 2 + 12 + 19 + 2 + 18);
         for scenario in all() {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);

@@ -24,6 +24,8 @@ use crate::tail::Tail;
 /// The maximum latency of a job on a healthy disk.
 pub const JOB_MAX: Duration = Duration::from_micros(900);
 
+const SYNCING_EXECUTORS: [&str; 6] = ["log", "old log", "flush", "snapshot", "compact", "identity"];
+
 /// The queue capacity of an executor. Callers enforce much lower limits.
 const JOBS_MAX: usize = 4096;
 
@@ -31,6 +33,8 @@ const JOBS_MAX: usize = 4096;
 struct Conditions {
     job_min: Duration,
     job_max: Duration,
+    /// Whether the range applies only to the jobs that sync.
+    is_for_syncs: bool,
     tail: Option<Tail>,
     /// The number of active stalls.
     stalls: u32,
@@ -40,10 +44,25 @@ struct Conditions {
 const HEALTHY: Conditions = Conditions {
     job_min: Duration::ZERO,
     job_max: JOB_MAX,
+    is_for_syncs: false,
     tail: None,
     stalls: 0,
     stalled_executor: None,
 };
+
+impl Conditions {
+    /// Returns the conditions for the jobs of one executor.
+    fn of(self, executor: &str) -> Conditions {
+        if !self.is_for_syncs || SYNCING_EXECUTORS.contains(&executor) {
+            return self;
+        }
+        Conditions {
+            job_min: HEALTHY.job_min,
+            job_max: HEALTHY.job_max,
+            ..self
+        }
+    }
+}
 
 /// Controls the disk latency of one process. Clones share state.
 #[derive(Clone)]
@@ -70,7 +89,15 @@ impl DiskLatency {
         self.conditions.send_modify(|current| {
             current.job_min = job_min;
             current.job_max = job_max;
+            current.is_for_syncs = false;
         });
+    }
+
+    /// Like [`DiskLatency::slow`], but reads stay fast, as they do from the page cache.
+    pub fn slow_syncs(&self, job_min: Duration, job_max: Duration) {
+        self.slow(job_min, job_max);
+        self.conditions
+            .send_modify(|current| current.is_for_syncs = true);
     }
 
     /// Adds a random delay to subsequent jobs, until the process exits.
@@ -134,7 +161,7 @@ impl DiskLatency {
 
     /// Waits for one job's latency and for any stall to end.
     async fn delay(&self, executor: &'static str) {
-        let current = *self.conditions.borrow();
+        let current = self.conditions.borrow().of(executor);
         let mut pause = if current.job_max > current.job_min {
             self.random_latency(executor, |rng| {
                 rng.random_range(current.job_min..current.job_max)
@@ -173,7 +200,7 @@ impl Executors for SlowExecutors {
 
     fn read(&self, job: Job) -> Result<(), ExecutorClosed> {
         let healthy = {
-            let current = self.latency.conditions.borrow();
+            let current = self.latency.conditions.borrow().of("read");
             current.stalls == 0
                 && current.job_max <= JOB_MAX
                 && current.stalled_executor != Some("read")
