@@ -36,7 +36,7 @@ pub use host_probe::HostProbe;
 #[doc(hidden)]
 pub use hstore_doctor::{Takeover, TakeoverPhase};
 pub use listener::{
-    Api, Listen, StandbyApi, ThreadedListener, WaitingApi, serve_clients, serve_peers,
+    Api, Listen, StandbyApi, ThreadedListener, WaitingApi, listen, serve_clients, serve_peers,
     serve_waiting,
 };
 pub use modes::forward::Forwarder;

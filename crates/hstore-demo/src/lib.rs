@@ -63,7 +63,7 @@ pub struct DemoOptions {
 pub async fn run(demo: &DemoOptions) -> Result<Exit, CommandError> {
     let mut signals = Signals::listen(false)?;
     let stories = check::choose(&demo.stories)?;
-    let (listener, panel) = front::bind(demo.port).await?;
+    let (listener, panel) = front::bind(demo.port)?;
     let cluster = Arc::new(DemoCluster::build(demo.nodes)?);
     let result = async {
         let (mut session, ready_in) = tokio::select! {

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(80);
 /// The timeout for connecting to a node. The kernel accepts even if the process is suspended.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The kernel lowers this to its own limit, which a node's listeners have too.
+const BACKLOG: u32 = i32::MAX.unsigned_abs();
 
 /// Checks that the advertised address can be bound.
 pub(crate) fn check_bind(route: Route) -> io::Result<()> {
@@ -40,7 +42,7 @@ pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>
             sleep(backoff).await;
             backoff = (backoff * 2).min(POLL_INTERVAL_MAX);
         }
-        let Ok(listener) = TcpListener::bind(route.advertised).await else {
+        let Ok(listener) = ports::probe(route.advertised).and_then(|it| it.listen(BACKLOG)) else {
             sleep(POLL_INTERVAL).await;
             continue;
         };

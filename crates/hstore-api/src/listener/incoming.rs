@@ -18,14 +18,13 @@ use std::time::Duration;
 use futures::Stream;
 use hstore_runtime::{ConnectionThread, ConnectionThreads};
 use hstore_tls::SocketPair;
-use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::unix;
 use super::warnings::Warnings;
+use super::{socket, unix};
 use crate::connection_limit::{ConnectionSlot, ConnectionSlots};
 use crate::descriptors::SHORTAGE;
 use crate::stall::{self, StallTimer, WRITE_TIMEOUT};
@@ -39,10 +38,6 @@ const ATTEMPTS_PER_WARNING: u64 = 100;
 /// Replaces [`WRITE_TIMEOUT`] for a watcher. Its reads become visible only when they reopen a
 /// receive window, which can take megabytes.
 pub(super) const WATCH_WRITE_TIMEOUT: Duration = Duration::from_mins(10);
-
-const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const TCP_KEEPALIVE_PROBES: u32 = 3;
 
 /// A source of incoming connections.
 pub trait Listen: Send + Sync + 'static {
@@ -71,7 +66,7 @@ impl Listen for TcpListener {
             let (stream, remote) = TcpListener::accept(self).await?;
             // A dual-stack socket reports an IPv4 client in IPv6 form.
             let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-            match set_socket_options(&stream) {
+            match socket::set_options(&stream) {
                 Ok(()) => return Ok((stream, remote)),
                 Err(error) => tracing::debug!(%error, "cannot set socket options"),
             }
@@ -101,16 +96,6 @@ impl Listen for ThreadedListener {
         };
         Ok((thread.adopt(stream)?, thread.clone()))
     }
-}
-
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    // HTTP/1 cannot detect a dead client during a long-lived response such as a watch.
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(stream, TCP_KEEPALIVE_PROBES)?;
-    Ok(())
 }
 
 /// A connection and its slot.

@@ -54,7 +54,7 @@ pub(super) struct Frontend {
 }
 
 /// Binds a loopback port. Port 0 selects a free one.
-pub(super) async fn bind(port: u16) -> Result<(TcpListener, SocketAddr), CommandError> {
+pub(super) fn bind(port: u16) -> Result<(TcpListener, SocketAddr), CommandError> {
     let bind_error = |error: std::io::Error| {
         command_error!(
             PortInUse,
@@ -62,8 +62,10 @@ pub(super) async fn bind(port: u16) -> Result<(TcpListener, SocketAddr), Command
         )
         .hint("omit --port to use a free port")
     };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-    let listener = listener.map_err(bind_error)?;
+    let listener = hstore_api::listen(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into());
+    let listener = listener
+        .and_then(TcpListener::from_std)
+        .map_err(bind_error)?;
     let address = listener.local_addr().map_err(bind_error)?;
     Ok((listener, address))
 }

@@ -40,9 +40,7 @@ impl ListenAddress {
             ListenAddress::Tcp(address) => listen(address.ip(), address.port()),
             ListenAddress::Unix(path) => {
                 remove_unused_socket(path)?;
-                let socket = UnixListener::bind(path)?;
-                socket.set_nonblocking(true)?;
-                Ok(OwnedFd::from(socket).into())
+                hstore_api::listen(&SockAddr::unix(path)?)
             }
         }
     }
@@ -79,20 +77,7 @@ pub(super) fn any_address() -> IpAddr {
     }
 }
 
-/// Returns a non-blocking socket. IPv6's wildcard accepts IPv4 too, whatever the system's default.
+/// Returns a non-blocking socket.
 pub(super) fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
-    let address = SocketAddr::new(ip, port);
-    if ip != Ipv6Addr::UNSPECIFIED {
-        let listener = TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
-        return Ok(listener);
-    }
-    let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
-    socket.set_nonblocking(true)?;
-    socket.set_only_v6(false)?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into())?;
-    // The kernel lowers the backlog to its own limit.
-    socket.listen(i32::MAX)?;
-    Ok(socket.into())
+    hstore_api::listen(&SocketAddr::new(ip, port).into())
 }
