@@ -34,7 +34,7 @@ use crate::deadline::deadlines;
 use crate::errors::with_remedy;
 use crate::framing::{PREFIX_BYTES, declared_len, framed};
 use crate::methods::{AccessLevel, Audit, Method};
-use crate::options::ApiConfig;
+use crate::options::{ApiConfig, Keepalive};
 use crate::pipeline::admit;
 use crate::pipeline::admit::{cluster_id, owner};
 use crate::pipeline::audit;
@@ -92,6 +92,8 @@ pub(crate) struct StoppedNode {
     idle_tokens: Option<IdleTokens>,
     pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) cors: Arc<[String]>,
+    pub(crate) keepalive: Keepalive,
+    pub(crate) http_idle_timeout: Option<Duration>,
 }
 
 impl StoppedNode {
@@ -115,6 +117,8 @@ impl StoppedNode {
             idle_tokens: config.token_idle_timeout.map(IdleTokens::new),
             audit_log: AuditLog::new(config.audit_log.clone()),
             cors: Arc::clone(&config.cors),
+            keepalive: config.keepalive,
+            http_idle_timeout: config.http_idle_timeout,
         }
     }
 

@@ -23,7 +23,7 @@ use super::service::Service;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::dispatch::standby::StoppedNode;
 use crate::modes::standby::StandbyPort;
-use crate::{ApiConfig, Keepalive, Lifecycle, StartSettings};
+use crate::{ApiConfig, Lifecycle, StartSettings};
 
 /// The limits of each listener, which has no memory budget.
 const CONNECTIONS_MAX: usize = 128;
@@ -89,8 +89,8 @@ impl StandbyApi {
                 close: shutdown.clone(),
             }),
             peers: None,
-            keepalive: Keepalive::default(),
-            idle_timeout: None,
+            keepalive: self.0.keepalive,
+            idle_timeout: self.0.http_idle_timeout,
             cors: Arc::clone(&self.0.cors),
             budget: SendBudget::new(SEND_BYTES_MAX),
             shutdown,

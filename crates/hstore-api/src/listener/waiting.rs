@@ -1,6 +1,7 @@
 //! Serves the ports of a node that has no cluster yet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hstore_node::MemoryPlan;
@@ -30,6 +31,8 @@ pub struct WaitingApi {
     /// The TLS configuration of the listeners that are served next.
     pub security: Security,
     port: WaitingPort,
+    keepalive: Keepalive,
+    idle_timeout: Option<Duration>,
     cors: Arc<[String]>,
     budget: Arc<SendBudget>,
     client_limit: Arc<ConnectionSlots>,
@@ -43,6 +46,8 @@ impl WaitingApi {
         WaitingApi {
             port: WaitingPort::new(identity, security.clone()),
             security,
+            keepalive: Keepalive::default(),
+            idle_timeout: None,
             cors: Arc::default(),
             budget: SendBudget::new(0),
             client_limit: ConnectionSlots::with_capacity(Capacity::Clients(CONNECTIONS_MAX)),
@@ -58,12 +63,14 @@ impl WaitingApi {
         self
     }
 
-    /// Sets the host names for `/metrics`, the audit log and the allowed origins.
+    /// Sets the host names for `/metrics`, the audit log, the timeouts and the allowed origins.
     #[doc(hidden)]
     #[must_use]
     pub fn with_guards(mut self, hosts: HostGuard, config: ApiConfig) -> WaitingApi {
         self.port.hosts = Arc::new(hosts);
         self.port.audit_log = AuditLog::new(config.audit_log);
+        self.keepalive = config.keepalive;
+        self.idle_timeout = config.http_idle_timeout;
         self.cors = config.cors;
         self
     }
@@ -106,8 +113,8 @@ impl WaitingApi {
             handshaker: Handshaker::new(self.security.clone(), port),
             service: Service::Waiting(self.port.for_listener(is_for_clients, shutdown.clone())),
             peers: None,
-            keepalive: Keepalive::default(),
-            idle_timeout: None,
+            keepalive: self.keepalive,
+            idle_timeout: self.idle_timeout,
             cors: Arc::clone(&self.cors),
             budget: Arc::clone(&self.budget),
             shutdown,
