@@ -4,15 +4,17 @@
 //! Invariants:
 //! - A future is polled after it is added and after each wakeup.
 //! - A stale waker causes one spurious poll of the slot's next future.
-//! - Slots are retained until `shrink` is called on an empty pool, except that a lone slot is freed
+//! - An empty pool keeps its slots for at most [`TRIM_INTERVAL`], and a lone slot is freed
 //!   immediately. At most [`FREE_SLOTS_MAX`] free slots keep their allocation.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
 
 use tokio::task::coop;
+use tokio::time::{Sleep, sleep};
 
 /// Maximum polling rounds per call to `poll`. Some futures wake themselves on every poll once the
 /// task has used up its cooperative budget.
@@ -21,6 +23,9 @@ const ROUNDS_MAX: usize = 4;
 /// Maximum number of free slots that keep their allocation. Sized for sustained load rather than
 /// bursts.
 const FREE_SLOTS_MAX: usize = 256;
+
+/// The minimum time between two releases of all slots, which a busy pool must allocate again.
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Limits the size of a future, because `push` copies all of it into a slot.
 const FUTURE_BYTES_MAX: usize = 4096;
@@ -33,6 +38,7 @@ pub(super) struct FuturePool<F> {
     ready: Arc<ReadyQueue>,
     /// The slots to poll in the next round.
     batch: Vec<usize>,
+    trim: Option<Pin<Box<Sleep>>>,
 }
 
 struct Slot<F> {
@@ -103,6 +109,7 @@ impl<F: Future<Output = ()>> FuturePool<F> {
             deallocated: Vec::new(),
             ready: Arc::default(),
             batch: Vec::new(),
+            trim: None,
         }
     }
 
@@ -141,8 +148,21 @@ impl<F: Future<Output = ()>> FuturePool<F> {
         storage.get_or_insert_with(|| Box::pin(None)).as_mut()
     }
 
+    /// Frees the slots of an empty pool when that is due, and otherwise arranges a wakeup for it.
+    pub(super) fn poll_trim(&mut self, context: &mut Context<'_>) {
+        if self.slots.is_empty() || !self.is_empty() {
+            return;
+        }
+        let start = || Box::pin(sleep(TRIM_INTERVAL));
+        let timer = self.trim.get_or_insert_with(start);
+        if timer.as_mut().poll(context).is_ready() {
+            self.trim = None;
+            self.shrink();
+        }
+    }
+
     /// Frees all slots if the pool is empty.
-    pub(super) fn shrink(&mut self) {
+    fn shrink(&mut self) {
         if self.is_empty() {
             self.slots = Vec::new();
             self.free = Vec::new();
@@ -397,5 +417,26 @@ mod tests {
         }));
         pool.poll(&mut Context::from_waker(&waker));
         assert_eq!((polls.get(), *driver.0.lock().unwrap()), (ROUNDS_MAX, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_pool_frees_its_slots() {
+        let (mut pool, start) = (FuturePool::new(), tokio::time::Instant::now());
+        for _ in 0..3 {
+            pool.push(std::future::ready(()));
+        }
+        let freed = std::future::poll_fn(|context| {
+            pool.poll(context);
+            pool.poll_trim(context);
+            if pool.slots.is_empty() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        });
+        tokio::time::timeout(2 * TRIM_INTERVAL, freed)
+            .await
+            .unwrap();
+        assert_eq!(start.elapsed().as_secs(), TRIM_INTERVAL.as_secs());
     }
 }

@@ -33,11 +33,6 @@ impl Keepalive {
         })
     }
 
-    /// Returns whether a ping is outstanding, which suggests that the connection is idle.
-    pub(super) fn is_ping_pending(&self) -> bool {
-        self.ping_pending
-    }
-
     /// Restarts the timer. While writes are blocked, the client cannot receive a ping.
     pub(super) fn postpone(&mut self, is_watching: bool) {
         self.backlog_until = is_watching.then(|| Instant::now() + WATCH_WRITE_TIMEOUT);

@@ -133,10 +133,6 @@ where
                 if socket.is_write_blocked() || !has_room {
                     timer.postpone(client.slot.is_watching());
                 }
-                if timer.is_ping_pending() {
-                    calls.shrink();
-                    keep_alives.shrink();
-                }
                 if timer.poll_expired(&mut connection, context).is_ready() {
                     tracing::debug!("keepalive ping timed out");
                     keepalive = None;
@@ -174,6 +170,8 @@ where
             if calls.is_empty() {
                 in_flight = None;
             }
+            calls.poll_trim(context);
+            keep_alives.poll_trim(context);
             stream_limit.update(&mut connection, &client);
             socket.write(&mut connection, context)?;
             buffers.set_blocked(socket.is_write_blocked())?;
