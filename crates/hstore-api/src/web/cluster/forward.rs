@@ -30,7 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use crate::descriptors::{Descriptor, FORWARDED};
-use crate::pipeline::identify::identity::now_s;
+use crate::pipeline::identify::identity::{now_s, parse, token_header};
 use crate::pipeline::identify::jwt;
 use crate::pipeline::identify::token::Claims;
 use crate::web::problem::Problem;
@@ -56,7 +56,10 @@ impl CallerToken {
         let headers = &ctx.service.headers;
         let token = headers.get(metadata::TOKEN);
         let token = token.or_else(|| headers.get(metadata::AUTHORIZATION));
-        let token = token.and_then(|token| MetadataValue::try_from(token.as_bytes()).ok());
+        let token = match renew(ctx) {
+            Some(renewed) => renewed.parse().ok(),
+            None => token.and_then(|token| MetadataValue::try_from(token.as_bytes()).ok()),
+        };
         let token = match token {
             Some(token) => Some(token),
             None => sign_for_certificate(ctx)
@@ -68,6 +71,17 @@ impl CallerToken {
             token
         })))
     }
+}
+
+/// Returns the caller's login token as if it were issued now, with the same rights and expiry. This
+/// node has just accepted it, but another member has not seen it in use, and would refuse it as idle.
+fn renew(ctx: &RequestContext) -> Option<String> {
+    let (auth, cluster) = (ctx.node().auth(), ctx.node().cluster_id());
+    let key = auth.token_key()?;
+    let token = parse(token_header(&ctx.service.headers)?)?;
+    let mut claims = token.verify(&key, cluster, now_s())?;
+    claims.origin.as_mut()?.issued_s = now_s();
+    Some(claims.sign(&key, cluster))
 }
 
 /// Returns a token for the user of the caller's certificate, if authentication is enabled.
