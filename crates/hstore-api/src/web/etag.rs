@@ -34,7 +34,7 @@ pub(super) struct Preconditions {
     if_none_match: Option<Tags>,
     /// Absent beside `If-Match`, which takes precedence.
     unmodified_since_ms: Option<u64>,
-    /// Absent on a write, and beside `If-None-Match`, which takes precedence.
+    /// Absent beside `If-None-Match`, which takes precedence.
     modified_since_ms: Option<u64>,
 }
 
@@ -55,29 +55,24 @@ impl Tags {
 }
 
 impl Preconditions {
-    pub(super) fn of_read(headers: &HeaderMap) -> Result<Preconditions, Problem> {
+    pub(super) fn parse(headers: &HeaderMap) -> Result<Preconditions, Problem> {
         let if_match = parse_tags(headers, &header::IF_MATCH)?;
         let if_none_match = parse_tags(headers, &header::IF_NONE_MATCH)?;
         let date = |name, tags: &Option<Tags>| parse_date(headers, name).filter(|_| tags.is_none());
-        Ok(Preconditions {
-            unmodified_since_ms: date(&header::IF_UNMODIFIED_SINCE, &if_match),
-            modified_since_ms: date(&header::IF_MODIFIED_SINCE, &if_none_match),
-            if_match,
-            if_none_match,
-        })
-    }
-
-    pub(super) fn of_write(headers: &HeaderMap) -> Result<Preconditions, Problem> {
-        let mut conditions = Preconditions::of_read(headers)?;
-        conditions.modified_since_ms = None;
-        // The RFC ignores an invalid date, but that would make the write unconditional.
-        let is_ignored = conditions.unmodified_since_ms.is_none() && conditions.if_match.is_none();
+        let unmodified_since_ms = date(&header::IF_UNMODIFIED_SINCE, &if_match);
+        // The RFC ignores an invalid date, but that would make the request unconditional.
+        let is_ignored = unmodified_since_ms.is_none() && if_match.is_none();
         if is_ignored && headers.contains_key(header::IF_UNMODIFIED_SINCE) {
             return Err(Problem::invalid(
                 "if-unmodified-since must be one date, such as Fri, 17 May 2030 14:30:00 GMT",
             ));
         }
-        Ok(conditions)
+        Ok(Preconditions {
+            unmodified_since_ms,
+            modified_since_ms: date(&header::IF_MODIFIED_SINCE, &if_none_match),
+            if_match,
+            if_none_match,
+        })
     }
 
     pub(super) fn has_date(&self) -> bool {
@@ -225,17 +220,13 @@ mod tests {
                 "if-match: 7|if-unmodified-since: never",
                 Some(Condition::At(7)),
             ),
-            (
-                "if-modified-since: Thu, 01 Jan 1970 00:00:10 GMT",
-                Some(Condition::Always),
-            ),
             ("if-unmodified-since: Thu, 01 Jan 1970 00:00:10 GMT", None),
             ("if-none-match: \"7\"", None),
             ("if-match: *|if-none-match: *", None),
             ("if-match: \"7\"|if-match: \"8\"", None),
             ("if-match: W/\"7\"", None),
         ] {
-            let conditions = Preconditions::of_write(&headers(lines)).unwrap();
+            let conditions = Preconditions::parse(&headers(lines)).unwrap();
             assert_eq!(conditions.as_condition(), condition, "{lines}");
         }
     }
@@ -253,7 +244,7 @@ mod tests {
             "if-none-match: *|if-none-match: *",
             "if-unmodified-since: Fri, 17 May 2030 14:30:00 +0000",
         ] {
-            assert!(Preconditions::of_write(&headers(lines)).is_err(), "{lines}");
+            assert!(Preconditions::parse(&headers(lines)).is_err(), "{lines}");
         }
     }
 
@@ -287,7 +278,7 @@ mod tests {
                 200,
             ),
         ] {
-            let conditions = Preconditions::of_read(&headers(lines)).unwrap();
+            let conditions = Preconditions::parse(&headers(lines)).unwrap();
             let found = match conditions.is_current(Some(7), |date_ms| 10_500 < date_ms) {
                 Ok(is_current) => serde_json::json!(if is_current { 304 } else { 200 }),
                 Err(problem) => problem.json()["status"].clone(),

@@ -41,6 +41,7 @@ mod settings;
 mod sse;
 #[cfg(test)]
 mod tests;
+mod unsupported_headers;
 mod version;
 
 use std::convert::Infallible;
@@ -380,8 +381,10 @@ impl WebState {
                 let (limits, takeover) = (&self.hub.stats.limits, self.hub.lifecycle.takeover());
                 metrics::metrics(&self.node, limits, options, takeover)
             }
-            Endpoint::OpenApi => match Params::parse(route.params, params, query) {
-                Ok(_none) => openapi::openapi(&self.router, &self.node.status().version),
+            Endpoint::OpenApi => match Params::parse(route.params, params, query)
+                .and_then(|it| unsupported_headers::refuse(route, &it, request.headers()))
+            {
+                Ok(()) => openapi::openapi(&self.router, &self.node.status().version),
                 Err(problem) => problem.response(),
             },
             Endpoint::Version => version::version(&self.node),
@@ -415,6 +418,7 @@ impl WebState {
                 .await?;
         }
         let params = Params::parse(route.params, path_params, head.uri.query())?;
+        unsupported_headers::refuse(route, &params, &head.headers)?;
         let held = service::HeldPermit::default();
         let service = LocalService {
             held: held.clone(),

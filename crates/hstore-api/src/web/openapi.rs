@@ -57,7 +57,10 @@ fn document<'a>(routes: impl Iterator<Item = &'a Route>, version: &str) -> Value
         "info": {
             "title": "hstore",
             "version": version,
-            "description": "The HTTP API of a replicated, linearizable key-value store.",
+            "description": "The HTTP API of a replicated, linearizable key-value store. \
+                Except on etcd's own paths, a request fails with 400 if it has Content-Range, or a \
+                conditional header that its operation does not list. A read also accepts \
+                If-Modified-Since, If-Range and tags in If-None-Match, and then responds in full.",
         },
         "security": [{}, {"token": []}, {"password": []}],
         "paths": paths,

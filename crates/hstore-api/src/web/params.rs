@@ -13,7 +13,7 @@ pub(super) enum Location {
     /// A `{name}` placeholder in the path.
     Path,
     Query,
-    /// Declared for documentation only. The handler parses the header itself.
+    /// The handler parses the header itself. A conditional header is refused unless it is declared.
     Header,
 }
 

@@ -47,7 +47,7 @@ struct SettingsUpdate {
 
 async fn get(ctx: RequestContext) -> HttpResult {
     let settings = fetch(&ctx).await?;
-    if Preconditions::of_read(&ctx.headers)?.is_current_version(signed(settings.version))? {
+    if Preconditions::parse(&ctx.headers)?.is_current_version(signed(settings.version))? {
         let mut response = ok_response(JSON, "");
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         return Ok(with_etag(response, settings.version));
@@ -108,7 +108,7 @@ async fn apply(
 
 /// Returns the version required by `If-Match`, if any.
 fn required_version(ctx: &RequestContext) -> Result<Option<u64>, Problem> {
-    match Preconditions::of_write(&ctx.headers)?.as_condition() {
+    match Preconditions::parse(&ctx.headers)?.as_condition() {
         Some(Condition::Always) => Ok(None),
         Some(Condition::At(version)) => Ok(Some(version.unsigned_abs())),
         Some(Condition::Present | Condition::Absent) | None => Err(Problem::invalid(
@@ -245,6 +245,7 @@ const CONDITION: &[Param] = &[Param::header(
 )];
 
 const READ_PARAMS: &[Param] = &[
+    Param::header("If-Match", "Require the settings to be at this version."),
     Param::header(
         "If-None-Match",
         "Return 304 if the settings are still at this version.",

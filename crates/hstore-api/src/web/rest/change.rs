@@ -64,17 +64,6 @@ async fn apply(
     query: Query,
     ttl: Option<i64>,
 ) -> Result<ChangeResponse, Problem> {
-    let headers = &ctx.headers;
-    let conditions = [
-        header::IF_MATCH,
-        header::IF_NONE_MATCH,
-        header::IF_UNMODIFIED_SINCE,
-    ];
-    if conditions.iter().any(|name| headers.contains_key(name)) {
-        return Err(Problem::invalid(
-            "a change cannot have conditional headers; use a JSON Patch with a `test` operation",
-        ));
-    }
     let options = options::parse(ctx, ttl)?;
     let mut request = to_wire(ctx.key(), function, query);
     if let Some(options) = &options {

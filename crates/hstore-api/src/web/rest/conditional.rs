@@ -30,7 +30,7 @@ pub(super) async fn respond(
     KeyLookup { pair, revision }: &KeyLookup,
     render: impl FnOnce() -> Response<Body>,
 ) -> HttpResult {
-    let conditions = Preconditions::of_read(&ctx.headers)?;
+    let conditions = Preconditions::parse(&ctx.headers)?;
     let stamp_ms = stamp_ms(ctx, pair).await;
     let was_made_before = |date_ms| was_made_before(ctx, pair, stamp_ms, date_ms);
     let mut response = if conditions.is_current(Some(pair.mod_revision), was_made_before)? {
@@ -57,7 +57,7 @@ pub(super) async fn write_condition(
     ctx: &RequestContext,
     key: &Bytes,
 ) -> Result<Condition, Problem> {
-    let conditions = Preconditions::of_write(&ctx.headers)?;
+    let conditions = Preconditions::parse(&ctx.headers)?;
     match conditions.as_condition() {
         Some(Condition::At(0)) => {
             return Err(Problem::invalid(

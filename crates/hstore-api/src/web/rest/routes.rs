@@ -67,7 +67,7 @@ const PREFIX: &[Param] = &[Param::query(
 const AS_PREFIX: &[Param] = &[Param::query(
     "prefix",
     Kind::Flag,
-    "Treat the key as a prefix.",
+    "Treat the key as a prefix. The conditional headers of a single key do not apply to it.",
 )];
 
 const ETAG: &[Param] = &[

@@ -68,11 +68,6 @@ pub(super) async fn delete(ctx: RequestContext) -> HttpResult {
 /// Deletes `key`, honoring the conditional headers and the `prefix` parameter.
 pub(super) async fn delete_key(ctx: &RequestContext, key: Bytes) -> HttpResult {
     let is_prefix = ctx.params.flag("prefix");
-    if is_prefix && Preconditions::of_write(&ctx.headers)?.as_condition() != Some(Condition::Always)
-    {
-        let message = "conditional headers cannot be combined with a prefix";
-        return Err(Problem::invalid(message));
-    }
     if is_prefix && key.is_empty() {
         // An unset variable in a script must not wipe the store.
         let message = "an empty prefix is not allowed because it would delete every key";
@@ -144,7 +139,7 @@ async fn create_or_replace(ctx: &RequestContext, pair: Pair) -> HttpResult {
 }
 
 async fn replace(ctx: &RequestContext, pair: Pair) -> HttpResult {
-    if Preconditions::of_write(&ctx.headers)?.as_condition() == Some(Condition::Absent) {
+    if Preconditions::parse(&ctx.headers)?.as_condition() == Some(Condition::Absent) {
         let message =
             "If-None-Match: * cannot be used with an update, which requires an existing key";
         return Err(Problem::invalid(message));

@@ -1,6 +1,7 @@
 //! HTTP tests over real sockets, and the minimal client they use.
 
 mod access;
+mod conditions;
 mod endpoints;
 mod forwarding;
 mod framing;
