@@ -40,7 +40,6 @@ pub(crate) fn translate(
     if let Some(value) = options.get("advertise-client-urls") {
         advertise_client(value, &clients, out)?;
     }
-    out.set("etcd-peer-urls", true, None);
     let mut own_peer = None;
     if let Some(value) = options.get("initial-advertise-peer-urls") {
         let mut all = urls(value)?;

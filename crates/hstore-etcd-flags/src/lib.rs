@@ -9,6 +9,7 @@
 
 mod cluster;
 mod config_file;
+mod defaults;
 mod discovery;
 mod error;
 mod go;

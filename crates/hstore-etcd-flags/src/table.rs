@@ -79,7 +79,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(Translated, "[experimental-]watch-progress-notify-interval=DURATION",
         "interval between progress notifications"),
     row(Translated, "grpc-keepalive-interval=DURATION grpc-keepalive-timeout=DURATION",
-        "HTTP/2 pings to clients; 0 disables them"),
+        "HTTP/2 pings to clients; 0 disables them (default: 2h and 20s)"),
     row(Translated, "log-level=LEVEL log-format=FORMAT",
         "panic and fatal mean error; the default format is json"),
     row(Translated, "debug logger=NAME", "debug selects that level, and the logger capnslog text"),
@@ -168,7 +168,7 @@ pub(crate) const ROWS: &[Row] = &[
     security(Translated, "auth-token=TYPE",
         "simple, or jwt with the options sign-method, priv-key, pub-key and ttl"),
     security(Translated, "auth-token-ttl=SECONDS",
-        "a simple token ends once it has gone unused for this long (default: no limit)"),
+        "a simple token ends once it has gone unused for this long (default: 300)"),
     security(Translated, "bcrypt-cost=N", "cost of new password hashes, from 4 to 14 (default: 10)"),
 ];
 

@@ -71,8 +71,9 @@ fn flags_and_variables_become_settings() {
         ("--experimental-watch-progress-notify-interval=5s", "watch-progress-interval=5s"),
         ("--watch-progress-notify-interval=1ms", "watch-progress-interval=100ms"),
         ("--watch-progress-notify-interval=0", "watch-progress-interval"),
-        ("--grpc-keepalive-interval=2h --grpc-keepalive-timeout=20s", "keepalive-interval=120m; keepalive-timeout=20s"),
-        ("--grpc-keepalive-interval=2h --grpc-keepalive-timeout=0s", "keepalive-interval=off; keepalive-timeout"),
+        ("--grpc-keepalive-interval=45s", "keepalive-interval=45s; keepalive-timeout=20s"),
+        ("--grpc-keepalive-timeout=5s", "keepalive-interval=120m; keepalive-timeout=5s"),
+        ("--grpc-keepalive-interval=2h --grpc-keepalive-timeout=0s", "keepalive-interval=off"),
         ("--heartbeat-interval=250 --election-timeout=5000", "heartbeat=250ms; election=2500ms"),
         ("--election-timeout=500", "election=300ms"),
         ("--heartbeat-interval=1 --election-timeout=5", "heartbeat=10ms; election=50ms"),
@@ -317,7 +318,9 @@ fn token_ttl_becomes_an_idle_timeout() {
         &translate("--auth-token-ttl=60").unwrap(),
         "auth-token-idle-timeout=60s",
     );
-    assert_settings(&translate("--name=a").unwrap(), "auth-token-idle-timeout");
+    for line in ["--name=a", "--auth-token-ttl=0"] {
+        assert_settings(&translate(line).unwrap(), "auth-token-idle-timeout=300s");
+    }
 }
 
 #[test]

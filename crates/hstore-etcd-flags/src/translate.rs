@@ -6,9 +6,10 @@ use std::time::Duration;
 use hstore_term::text::split_list;
 use hstore_term::units::format_duration;
 
+use crate::defaults::{QUOTA, TOKEN_IDLE_TIMEOUT};
 use crate::input::{Options, Value};
 use crate::table::Handling;
-use crate::{Error, cluster, go, security};
+use crate::{Error, cluster, defaults, go, security};
 
 /// The ranges of hstore's settings. etcd accepts any value, so one outside is replaced.
 const REQUEST_BYTES: (u64, u64) = (1 << 10, 32 << 20);
@@ -76,12 +77,6 @@ impl Options {
         }
         out.set("name", self.name(), self.get("name"));
         out.set("data", self.data_dir().display(), self.get("data-dir"));
-        out.set("insecure", true, None);
-        out.set("no-mdns", true, None);
-        // Existing backup jobs verify their files with etcdutl, and may restore them into etcd.
-        out.set("snapshot-format", "etcd", None);
-        out.set("password-hash", "bcrypt", None);
-        out.set("ready-with-leader", true, None);
         cluster::translate(self, is_member, &mut out)?;
         security::translate(self, &mut out)?;
         self.timing(&mut out)?;
@@ -90,6 +85,7 @@ impl Options {
         self.streams(&mut out)?;
         self.allowed_hosts(&mut out);
         self.diagnostics(&mut out)?;
+        defaults::fill(&mut out);
         Ok(out)
     }
 
@@ -122,20 +118,20 @@ impl Options {
     }
 
     fn limits(&self, out: &mut Translation) -> Result<(), Error> {
-        let quota = match self.integer("quota-backend-bytes")? {
-            None | Some(0) => "2GiB".to_owned(),
-            Some(..0) => "off".to_owned(),
-            Some(bytes) => bytes.to_string(),
-        };
-        out.set("quota-bytes", quota, self.get("quota-backend-bytes"));
+        let flag = "quota-backend-bytes";
+        if let Some(bytes) = self.integer(flag)? {
+            let quota = match bytes {
+                0 => QUOTA.to_owned(),
+                ..0 => "off".to_owned(),
+                _ => bytes.to_string(),
+            };
+            out.set("quota-bytes", quota, self.get(flag));
+        }
         let flag = "max-request-bytes";
-        let request_bytes = self.limit(flag, REQUEST_BYTES, out)?.unwrap_or(3 << 19);
-        out.set(flag, request_bytes, self.get(flag));
-        out.set(
-            "max-key-bytes",
-            request_bytes.min(KEY_BYTES_MAX),
-            self.get(flag),
-        );
+        if let Some(bytes) = self.limit(flag, REQUEST_BYTES, out)? {
+            out.set(flag, bytes, self.get(flag));
+            out.set("max-key-bytes", bytes.min(KEY_BYTES_MAX), self.get(flag));
+        }
         if let Some(count) = self.limit("max-txn-ops", TXN_OPS, out)? {
             out.set("max-txn-ops", count, self.get("max-txn-ops"));
         }
@@ -148,8 +144,10 @@ impl Options {
             out.set(flag, count, self.get(flag));
         }
         if let Some(seconds) = self.limit("auth-token-ttl", TOKEN_SECONDS, out)? {
-            // As in etcd, 0 selects the default.
-            let timeout = format!("{}s", if seconds == 0 { 300 } else { seconds });
+            let timeout = match seconds {
+                0 => TOKEN_IDLE_TIMEOUT.to_owned(),
+                _ => format!("{seconds}s"),
+            };
             out.set(
                 "auth-token-idle-timeout",
                 timeout,
@@ -168,7 +166,6 @@ impl Options {
             _ => false,
         };
         let Some(retention) = self.get("auto-compaction-retention") else {
-            out.set("auto-compaction", "off", None);
             return Ok(());
         };
         let history = match retention.text.parse::<u64>() {
@@ -230,7 +227,9 @@ impl Options {
     }
 
     fn allowed_hosts(&self, out: &mut Translation) {
-        let list = self.text("host-whitelist").unwrap_or("*");
+        let Some(list) = self.text("host-whitelist") else {
+            return;
+        };
         let mut names: Vec<&str> = split_list(list).collect();
         if names.contains(&"*") {
             names = vec!["*"];
@@ -260,8 +259,6 @@ impl Options {
             out.set("log-format", format, Some(value));
         } else if self.logs_text() {
             out.set("log-format", "text", self.get("logger"));
-        } else {
-            out.set("log-format", "etcd", None);
         }
         if let Some(Value { text, origin, .. }) = self.get("log-outputs").or(self.get("log-output"))
             && split_list(text).any(|output| !["default", "stderr"].contains(&output))

@@ -45,6 +45,7 @@ mod encrypted_backup;
 mod erasure;
 mod error_docs;
 mod etcd_addresses;
+mod etcd_defaults;
 mod etcd_files;
 mod etcd_members;
 mod etcd_mode;
