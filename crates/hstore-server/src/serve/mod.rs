@@ -63,6 +63,7 @@ pub(crate) use directory::has_state;
 pub(crate) use formation::fence::abort as abort_takeover;
 pub(crate) use formation::{Conversion, EtcdData};
 pub(crate) use formation_record::Listed;
+pub(crate) use join::enroll::NodeCredentials;
 pub(crate) use options::{EtcdStart, JoinOptions, ServeOptions, ServeOutcome};
 pub(crate) use plan::old_cluster::{OldCluster, Presence};
 pub(crate) use plan::preflight::check_etcd_start;

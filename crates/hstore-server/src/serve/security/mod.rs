@@ -104,7 +104,7 @@ pub(crate) fn join_token(
     token.transpose().map_err(trust_error)
 }
 
-fn read_secret(
+pub(crate) fn read_secret(
     file: Option<&Path>,
     variable: &str,
 ) -> Result<Option<Zeroizing<String>>, CommandError> {
@@ -200,11 +200,11 @@ fn exposed(hosts: &ListenHosts) -> impl Iterator<Item = (Purpose, std::net::IpAd
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "used with map_err")]
-pub(super) fn security_error(error: SecurityError) -> CommandError {
+pub(crate) fn security_error(error: SecurityError) -> CommandError {
     CommandError::new(error.code(), error.to_string())
 }
 
-pub(super) fn trust_error(error: TrustError) -> CommandError {
+pub(crate) fn trust_error(error: TrustError) -> CommandError {
     security_error(error.into())
 }
 
