@@ -144,6 +144,9 @@ pub(crate) enum CliCommand {
     Token(security::TokenCommand),
     /// Issue credentials for a client: hstore-cli, etcdctl, curl or the dashboard.
     Credentials(security::Credentials),
+    /// Get an administrator certificate for one hour with the pre-shared secret, for a job that
+    /// cannot read a node's data directory.
+    Enroll(security::Enroll),
     /// List or revoke the certificates that `credentials` issued.
     #[command(subcommand)]
     Certificate(security::CertificateCommand),

@@ -121,6 +121,7 @@ fn misuse(cli: &Cli) -> Option<&'static str> {
             has_host && migrate.source().is_some(),
             "--endpoints selects a running etcd; pass it or SOURCE, not both",
         ),
+        CliCommand::Enroll(_) => (has_host, "`enroll` takes HOST as its argument; omit -h"),
         command if command.manages_cluster() => return None,
         CliCommand::Config(_) => (
             has_host,

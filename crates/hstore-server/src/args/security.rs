@@ -1,4 +1,4 @@
-//! Arguments of `token`, `credentials`, `certificate` and `tls`.
+//! Arguments of `token`, `credentials`, `enroll`, `certificate` and `tls`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -55,6 +55,20 @@ pub(crate) struct Credentials {
     pub(crate) dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) selector: ClusterSelector,
+}
+
+/// Arguments of `enroll`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Enroll {
+    /// Address of a member that has the secret.
+    #[arg(value_name = "HOST")]
+    pub(crate) member: String,
+    /// File with the pre-shared secret [env: HSTORE_SECRET].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Directory to write ca.pem and admin.pem to; must be new or empty.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: PathBuf,
 }
 
 /// The subcommands of `certificate`.

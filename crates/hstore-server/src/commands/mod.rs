@@ -64,6 +64,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, CommandError> {
         CliCommand::Credentials(args) => security::credentials::run(&args, output)
             .await
             .map_err(security::with_own_remedy),
+        CliCommand::Enroll(args) => Box::pin(security::enroll::run(&args, output)).await,
         CliCommand::Certificate(command) => security::certificate::run(command, output)
             .await
             .map_err(security::with_own_remedy),

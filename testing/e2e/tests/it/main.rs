@@ -42,6 +42,7 @@ mod disaster;
 mod doctor;
 mod doubtful_times;
 mod encrypted_backup;
+mod enroll;
 mod erasure;
 mod error_docs;
 mod etcd_addresses;

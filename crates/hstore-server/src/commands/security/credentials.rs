@@ -178,7 +178,7 @@ async fn create_user(
 
 /// Creates a private directory, or accepts an empty one. With `keeps_password`, it may also hold
 /// the password that a failed run saved.
-fn prepare_dir(dir: &Path, keeps_password: bool) -> Result<(), CommandError> {
+pub(super) fn prepare_dir(dir: &Path, keeps_password: bool) -> Result<(), CommandError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.io_context(dir.display())?;
     for entry in fs::read_dir(dir).io_context(dir.display())? {
@@ -191,7 +191,7 @@ fn prepare_dir(dir: &Path, keeps_password: bool) -> Result<(), CommandError> {
     fs::set_permissions(dir, Permissions::from_mode(0o700)).io_context(dir.display())
 }
 
-fn write_new(path: &Path, contents: &str) -> Result<(), CommandError> {
+pub(super) fn write_new(path: &Path, contents: &str) -> Result<(), CommandError> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| file.write_all(contents.as_bytes()));
@@ -223,7 +223,7 @@ fn usage(user: &str, cluster: &str, dir: &Path, hosts: &[String], has_password: 
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,@".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();

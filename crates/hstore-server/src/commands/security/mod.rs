@@ -1,7 +1,8 @@
-//! The commands that manage a cluster's CA: `token`, `credentials`, `certificate` and `tls`.
+//! The commands that manage a cluster's CA: `token`, `credentials`, `enroll`, `certificate` and `tls`.
 
 pub(super) mod certificate;
 pub(super) mod credentials;
+pub(super) mod enroll;
 mod rollout;
 pub(super) mod tls;
 pub(super) mod token;
