@@ -123,6 +123,13 @@ deploy --reuse-values
 [ "$(admin hstore-cli auth status)" = "$before" ]
 deploy --reuse-values --set auth.users.former=false
 refuses user_not_found admin hstore-cli user show former
+
+step 'the jobs follow a change of the secret, and its rollback'
+secret other --from-literal "secret=$(openssl rand -hex 32)"
+deploy --reuse-values --set 'existingSecret=other,auth.users.added.roles={dns}'
+admin hstore-cli user show added
+helm rollback hstore --force-conflicts --wait --timeout 10m
+refuses user_not_found admin hstore-cli user show added
 kubectl delete --timeout 2m pvc/data-hstore-0 pod/hstore-0
 eventually has_voters 3 on 0
 uninstall

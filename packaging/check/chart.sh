@@ -36,8 +36,16 @@ step 'every job takes its resources and annotations from the values'
 render 'jobs.resources.limits.cpu=7m,jobs.podAnnotations.marker=a' >jobs.yaml
 for text in '^kind: Job' '"cpu":"7m"' '"marker":"a"'; do prints '^3$' grep -c "$text" jobs.yaml; done
 
-step 'env replaces each setting of the chart'
-grep -oP 'name: \KHSTORE_\w+' "$SOURCE/packaging/kubernetes.yaml" | sort -u | while read -r name; do
+step "in each mode, every job has a deadline and stays away from the nodes' volumes"
+for mode in tls.enabled={true,false} tls.secret=a; do
+  helm template hstore "$chart" --set "$mode" --show-only=templates/{apply-users,check-quorum,scale-down}.yaml >jobs.yaml
+  for text in '^kind: Job' '^  activeDeadlineSeconds:'; do prints '^3$' grep -c "$text" jobs.yaml; done
+  refuses '^0$' grep -cE 'persistentVolumeClaim|podAffinity' jobs.yaml
+done
+
+step 'env replaces each setting of the chart, except the secret that the jobs share'
+refuses existingSecret render 'env[0].name=HSTORE_SECRET_FILE,env[0].value=mine'
+grep -oP 'name: \KHSTORE_\w+' "$SOURCE/packaging/kubernetes.yaml" | grep -vx HSTORE_SECRET_FILE | sort -u | while read -r name; do
   [ "$(render "env[0].name=$name,env[0].value=mine" | grep -E "name\W+$name\b" | tr -d ' ' | uniq)" = "-{\"name\":\"$name\",\"value\":\"mine\"}" ]
 done
 
@@ -45,6 +53,7 @@ step 'the jobs fail on a response that they cannot parse'
 mkdir fakes
 printf '#!/bin/sh\nprintenv RESPONSE\n' | tee fakes/wget >fakes/hstore-cli
 printf '#!/bin/sh\necho "$*" >>removals\n' >fakes/hstore-server
+printf '#!/bin/sh\n' >fakes/log_in
 chmod +x fakes/*
 for response in '' '<html>' '{"members":[]}' '{"members":[{"client_address":"s-1.peers:2379"}]}' 'hstore_voters three'; do
   for script in check-quorum scale-down; do refuses 'cannot parse' job $script "$response"; done
@@ -52,3 +61,12 @@ done
 prints 'ready pods: 3' job check-quorum 'hstore_voters 3'
 job scale-down "$(jq -nc '{members: $ARGS.positional | map({client_address: .})}' --args {s-{0,1}.peers,s-read-{0,2,10}.read,other-5}:2379)"
 awk '{print $NF}' removals | diff - <(printf '%s:2379\n' s-1.peers s-read-{10,2}.read)
+
+step 'without credentials, scaling down succeeds only if no member is surplus'
+echo false >>fakes/log_in
+prints 'no surplus' job scale-down $'hstore_voters 1\nhstore_learners 1'
+for response in '' $'hstore_voters 3\nhstore_learners 1' $'hstore_voters 1\nhstore_learners 10'; do refuses '' job scale-down "$response"; done
+
+step 'an image that cannot enroll is refused before the upgrade'
+echo false >>fakes/hstore-server
+JOBS_ENROLL=true refuses 'older than the chart' job check-quorum 'hstore_voters 3'

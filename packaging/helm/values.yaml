@@ -1,6 +1,7 @@
 # See docs/guide/kubernetes.md.
 
 # Build the Dockerfile, push the image to your registry and name it here. The target `tools` adds etcdctl.
+# The jobs need an image that is as new as the chart.
 image: hstore:local
 # Always, IfNotPresent or Never. Empty is Kubernetes' default for the tag.
 imagePullPolicy: ""
@@ -21,17 +22,16 @@ readReplicas:
 # `helm template`, and then remove members yourself before you scale down.
 # - A job checks the quorum before each upgrade or rollback, and another removes surplus members. If
 #   the first pod or the quorum is down, a rollback to the same size needs `--no-hooks`.
-# - The second job mounts the first pod's volume on that pod's machine. Under SELinux both need the same
-#   level, which `podSecurityContext.seLinuxOptions` can set.
-# - If an upgrade fails after that job, run `helm rollback`. The removed members rejoin within ten
-#   minutes, or at once if you delete their pods.
+# - If an upgrade fails after the second job, run `helm rollback`. The removed members rejoin within
+#   ten minutes, or at once if you delete their pods.
 # - After `kubectl scale`, additional pods wait and missing voters block evictions. Helm 4 then needs
 #   `--force-conflicts` to change the size.
 # - The ConfigMap NAME-size outlasts `helm uninstall`, so that a smaller installation is refused.
 managedScaling: true
 
 # A Secret whose key `secret` admits nodes to the cluster, and so grants full access. By default, the
-# chart generates one. Change the secret and the size in separate upgrades.
+# chart generates one. The jobs log in with it. Change the secret and the size in separate upgrades, and
+# restart the pods if you change the Secret's contents.
 existingSecret: ""
 
 # By default, the nodes issue and renew certificates from their own CA. A cluster keeps the mode that it
@@ -50,9 +50,9 @@ tls:
   # Whether clients need a certificate from that ca.crt. Its common name is the user.
   clientCertAuth: true
 
-# With users, the nodes serve no client until they have enabled authentication, which needs an image of
-# 0.5.0 or later. Unless they have their own CA, `root` needs a password, and the jobs get the user
-# `hstore-chart`. A job applies these values after each installation, upgrade and rollback. With `--wait`,
+# With users, the nodes serve no client until they have enabled authentication. Unless they have their
+# own CA, `root` needs a password, and the jobs get the user `hstore-chart`.
+# A job applies these values after each installation, upgrade and rollback. With `--wait`,
 # it starts only once the pods are ready, so omit that when you add the first users to a release in use.
 auth:
   # app: [{access: both, prefix: app/}, {access: read, key: limits}]
@@ -115,8 +115,9 @@ assignedUser: false
 podSecurityContext: {}
 
 # Additions to the pods, for HSTORE_* settings, S3 credentials or a backup directory. A variable
-# replaces the chart's variable of the same name. The probes and jobs rely on the chart's ports, and
-# scaling down on its HSTORE_NAME and HSTORE_ADVERTISE. A setting that you remove returns to its default.
+# replaces the chart's variable of the same name, except HSTORE_SECRET_FILE. The probes and jobs rely on
+# the chart's ports, and scaling down on its HSTORE_NAME and HSTORE_ADVERTISE. A setting that you remove
+# returns to its default.
 env: []
 volumes: []
 volumeMounts: []

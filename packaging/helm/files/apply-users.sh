@@ -15,17 +15,22 @@ has_passwords() {
   [ -z "$missing" ]
 }
 
+is_ready() { timeout 7 wget -qO/dev/null "http://$NAME-0.$DOMAIN:2381/readyz"; }
+
+# If the upgrade changes the secret, this fails until the pod has restarted.
+is_enrolled() { [ -z "${HSTORE_SECRET_FILE:-}" ] || enroll; }
+
 if [ -e /etc/passwords/.maintenance ]; then
   echo "warning: the nodes are in maintenance, so the users are not applied; upgrade once more afterward"
   exit 0
 fi
 
-# A job that waited longer might keep the first pod's volume from moving to another machine.
+# After this time, the job logs the reason and starts again.
 deadline=$(($(date +%s) + 75))
-until is_current && { has_passwords || exit 1; } && timeout 7 wget -qO/dev/null "http://$NAME-0.$DOMAIN:2381/readyz"; do
+until is_current && { has_passwords || exit 1; } && is_ready && is_enrolled >/dev/null 2>&1; do
   if [ "$(date +%s)" -ge "$deadline" ]; then
     is_current || exit 0
-    echo "error: $NAME-0 is not ready"
+    if is_ready; then is_enrolled; else echo "error: $NAME-0 is not ready"; fi
     exit 1
   fi
   sleep 1

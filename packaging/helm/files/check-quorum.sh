@@ -3,6 +3,12 @@
 # not wait for earlier ones that are down.
 set -eu
 
+# The job for the users would fail with this image, after the pods have restarted.
+[ -z "${JOBS_ENROLL:-}" ] || hstore-server enroll --help >/dev/null 2>&1 || {
+  echo "error: the image is older than the chart; set image to the chart's version, or use helm rollback"
+  exit 1
+}
+
 fetch() { timeout 7 wget -qO- "http://$NAME-$1.$DOMAIN:2381/$2" 2>/dev/null; }
 
 may_stop() {

@@ -3,6 +3,18 @@
 # their pods still run.
 set -eu
 
+has_final_size() {
+  timeout 10 wget -qO/dev/null "http://$NAME-0.$DOMAIN:2381/readyz" &&
+    [ "$(timeout 10 wget -qO- "http://$NAME-0.$DOMAIN:2381/metrics" | grep -cxE "hstore_(voters $REPLICAS|learners $READ_REPLICAS)")" -eq 2 ]
+}
+
+# A rollback to another secret has no credentials, and needs none unless it changes the size.
+if ! log_in; then
+  has_final_size || exit 1
+  echo "the cluster has no surplus members"
+  exit 0
+fi
+
 members=$(hstore-cli member list --output json)
 
 # ordinals STATEFULSET DOMAIN: prints the ordinals of its members, highest first.

@@ -41,7 +41,10 @@ none
 
 {{- define "hstore.securitySettings" -}}
 {{- $certificates := include "hstore.certificates" . }}
-{{- if eq $certificates "generated" -}}
+{{- if eq $certificates "generated" }}
+{{- range .Values.env }}
+{{- if eq .name "HSTORE_SECRET_FILE" }}{{ fail "the jobs need the nodes' secret; set existingSecret instead of HSTORE_SECRET_FILE in env" }}{{ end }}
+{{- end -}}
 - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
 {{- else if eq $certificates "none" -}}
 - {name: HSTORE_INSECURE, value: "true"}
@@ -67,23 +70,15 @@ none
 {{/*
 The pod of a job that acts as an administrator. Takes the chart, the name of the script, the users whose
 passwords it needs, and any accounts to apply with the ID of their job.
+
+It must not mount a node's volume. Under SELinux, that would relabel the files, and lock the node out.
 */}}
 {{- define "hstore.adminPod" -}}
 {{- $chart := .chart }}
 {{- $name := include "hstore.name" $chart }}
 {{- $certificates := include "hstore.certificates" $chart }}
-{{- /* The job for the users first waits for the cluster, and logs in then. */}}
-{{- $script := print ($chart.Files.Get "files/log-in.sh") (ternary "" "log_in\n" (hasKey . "accounts")) ($chart.Files.Get (printf "files/%s.sh" .script)) }}
+{{- $script := print ($chart.Files.Get "files/log-in.sh") ($chart.Files.Get (printf "files/%s.sh" .script)) }}
 {{- include "hstore.pod" $chart }}
-{{- if eq $certificates "generated" }}
-# The job reads the administrator certificate from the first pod's volume.
-affinity:
-  podAffinity:
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
-{{- end }}
 containers:
   - name: {{ .script }}
     {{- include "hstore.job" $chart | nindent 4 }}
@@ -95,27 +90,27 @@ containers:
       - {name: PASSWORD_USERS, value: "{{ range $user, $values := $.users }}{{ if (default dict $values).passwordSecret }}{{ $user }} {{ end }}{{ end }}"}
       {{- end }}
       {{- if eq $certificates "generated" }}
-      - {name: HSTORE_CACERT, value: /volume/data/tls/ca.pem}
-      - {name: HSTORE_CERT, value: /volume/data/tls/admin.pem}
-      - {name: HSTORE_KEY, value: /volume/data/tls/admin.pem}
+      - {name: HSTORE_SECRET_FILE, value: /etc/hstore/secret}
       {{- else if eq $certificates "supplied" }}
       {{- include "hstore.clientSettings" . | nindent 6 }}
       {{- end }}
     command: [sh, -c, {{ quote $script }}]
     volumeMounts:
       - {name: passwords, mountPath: /etc/passwords, readOnly: true}
-      - {name: admin, mountPath: {{ ternary "/volume" "/etc/hstore" (eq $certificates "generated") }}, readOnly: true}
-      {{- if eq $certificates "supplied" }}
+      - {name: secret, mountPath: /etc/hstore, readOnly: true}
+      {{- if eq $certificates "generated" }}
+      - {name: tmp, mountPath: /tmp}
+      {{- else if eq $certificates "supplied" }}
       - {name: tls, mountPath: /etc/tls/client, readOnly: true}
       {{- end }}
 volumes:
-  - name: admin
-    {{- if eq $certificates "generated" }}
-    persistentVolumeClaim: {claimName: data-{{ $name }}-0}
-    {{- else }}
-    secret: {secretName: {{ $chart.Values.existingSecret | default $name }}, defaultMode: 288}
-    {{- end }}
-  {{- if eq $certificates "supplied" }}
+  {{- /* A rollback scales down before it restores the Secret of its revision. */}}
+  - name: secret
+    secret: {secretName: {{ $chart.Values.existingSecret | default $name }}, optional: {{ eq .script "scale-down" }}, defaultMode: 288}
+  {{- if eq $certificates "generated" }}
+  - name: tmp
+    emptyDir: {medium: Memory, sizeLimit: 1Mi}
+  {{- else if eq $certificates "supplied" }}
   - name: tls
     secret: {secretName: {{ quote $chart.Values.tls.secret }}, defaultMode: 288}
   {{- end }}

@@ -44,16 +44,13 @@ metadata:
     helm.sh/hook: {{ if $runsAtInstall }}post-install,{{ end }}post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  {{- if $isGenerated }}
-  # While this job exists, the first volume cannot be deleted.
+  # Argo CD starts no other automatic sync while this job runs, not even one that corrects it.
   activeDeadlineSeconds: 1800
-  {{- end }}
   ttlSecondsAfterFinished: 60
   # A failing job stays visible, and finishes once its cause is removed.
   backoffLimit: 10000
   template:
     metadata: {{ include "hstore.jobMetadata" (list . (dict "app.kubernetes.io/name" (print $name "-users"))) }}
     spec:
-      {{- /* Only a new pod can follow the first volume to another machine. */}}
-      restartPolicy: {{ ternary "Never" "OnFailure" $isGenerated }}
+      restartPolicy: OnFailure
       {{- include "hstore.adminPod" (set $arguments "id" $id) | nindent 6 }}

@@ -20,5 +20,8 @@ spec:
       containers:
         - name: check-quorum
           {{- include "hstore.job" . | nindent 10 }}
+            {{- if eq (include "hstore.certificates" .) "generated" }}
+            - {name: JOBS_ENROLL, value: "true"}
+            {{- end }}
           command: [sh, -c, {{ .Files.Get "files/check-quorum.sh" | quote }}]
 {{- end }}

@@ -19,7 +19,6 @@ spec:
   backoffLimit: 0
   # A job that starts after Helm has given up would remove members whose pods stay.
   activeDeadlineSeconds: 240
-  # A failed job would keep the volume from being deleted.
   ttlSecondsAfterFinished: 600
   template:
     metadata: {{ include "hstore.jobMetadata" (list . dict) }}
