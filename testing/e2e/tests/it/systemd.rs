@@ -1,11 +1,19 @@
-//! The `sd_notify` messages that a node sends to a supervisor such as systemd, and their order.
+//! The `sd_notify` messages that a node sends to a supervisor such as systemd, and the packaged unit
+//! on old versions of systemd.
 
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
 use crate::etcd_mode::etcd;
-use crate::harness::{World, server_binary, until};
+use crate::harness::{STRACE, World, assert_contains, probe, require, server_binary, until};
+
+const UNIT: &str = include_str!("../../../../packaging/hstore.service");
+
+/// The calls of glibc, Rust's library and the crates that `@system-service` lacks in systemd 239.
+/// With `?`, strace accepts a name that it does not know.
+const UNLISTED_CALLS: &str = "?clone3,?close_range,?epoll_pwait2,?faccessat2,?fchmodat2,?openat2,\
+                              ?pidfd_open,?pidfd_send_signal,?rseq";
 
 /// A fake supervisor. It reads continuously, because the socket may queue only ten datagrams.
 struct Supervisor {
@@ -153,4 +161,34 @@ fn node_with_etcd_flags_is_ready_only_with_a_leader() {
     let _b = world.spawn("b", &mut member("b"));
     supervisor.wait_for("READY=1");
     alone.await_output("ready to serve client requests");
+}
+
+/// Returns the values of a directive in the unit.
+fn directive(name: &str) -> Vec<&'static str> {
+    let pairs = UNIT.lines().filter_map(|line| line.split_once('='));
+    let matches = pairs.filter(|(key, _)| *key == name);
+    matches.map(|(_, value)| value).collect()
+}
+
+#[test]
+fn node_runs_under_the_system_call_filter_of_systemd_239() {
+    require!(probe(STRACE));
+    let world = World::new();
+    let fault = format!("error={}", directive("SystemCallErrorNumber")[0]);
+    let start = || {
+        let filtered = world.strace(UNLISTED_CALLS, &fault);
+        world.launch_with("n1", filtered, "start --tls").ready()
+    };
+    let mut node = start();
+    node.cli("set key value").ok();
+    world.server("stop n1").ok();
+    assert_eq!(node.wait_exit().0, 0);
+    assert_contains(&start().cli("get key").ok(), "value");
+}
+
+/// Without the colon, systemd 247 and 248 abort. With a source, they refuse a start without the file.
+#[test]
+fn unit_names_its_credentials_with_an_empty_source() {
+    let credentials = directive("LoadCredential");
+    assert!(!credentials.is_empty() && credentials.iter().all(|it| it.ends_with(':')));
 }
