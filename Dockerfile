@@ -13,7 +13,8 @@ ARG HSTORE_COMMIT
 RUN target=$(rustc --print host-tuple) \
     && cargo build --profile dist --locked --config packaging/static.toml --target "$target" \
         --package hstore-server --package hstore-cli \
-    && install --strip -D -t /out/bin "target/$target/dist/hstore-server" "target/$target/dist/hstore-cli"
+    && install --strip -D -t /out/bin "target/$target/dist/hstore-server" "target/$target/dist/hstore-cli" \
+    && cargo xtask notices /out
 
 # To skip the compilation, unpack a static tarball and pass --build-context prefix=DIRECTORY.
 FROM scratch AS prefix
@@ -29,7 +30,6 @@ RUN mkdir /out /volume && mkdir -m 1777 /out/tmp \
     && printf 'root:x:0:0::/:/bin/sh\nhstore:x:10001:10001::/tmp:/bin/sh\n' >/out/etc/passwd \
     && printf 'root:x:0:\nhstore:x:10001:\n' >/out/etc/group \
     && mkdir -m 770 /volume/hstore && mkdir -p /out/var/lib
-COPY LICENSE packaging/glibc.txt /out/usr/share/doc/hstore/
 
 FROM debian:trixie-slim AS etcd-client
 RUN apt-get update && apt-get install --yes --no-install-recommends etcd-client etcd-server
@@ -41,6 +41,7 @@ RUN install -D -t /out/usr/local/bin /usr/bin/etcdctl /usr/bin/etcdutl \
 FROM scratch AS base
 COPY --from=system /out/ /
 COPY --from=prefix /bin/ /usr/local/bin/
+COPY --from=prefix /share/licenses/ /usr/share/licenses/
 # The node registers in HSTORE_RUNTIME_DIR, where hstore-cli finds its address and credentials.
 ENV PATH=/usr/local/bin:/bin HSTORE_RUNTIME_DIR=/tmp/hstore
 EXPOSE 2379 2380

@@ -23,6 +23,7 @@ Installing it does not start the service.
 mkdir -p "%{buildroot}/etc/hstore"
 cp -R "%{tree}" "%{buildroot}/usr"
 mv "%{buildroot}/usr/share/doc/hstore/hstore.env" "%{buildroot}/etc/hstore"
+rmdir "%{buildroot}/usr/share/doc/hstore" "%{buildroot}/usr/share/doc"
 gzip -9 --no-name "%{buildroot}"/usr/share/man/man1/*
 
 # An unconfigured node would create its own cluster, and upgrading all machines at once would restart
@@ -50,8 +51,8 @@ fi
 %attr(755, root, root) /usr/bin/*
 /usr/lib/systemd/system/hstore.service
 /usr/share/bash-completion/completions/*
-/usr/share/doc/hstore
 /usr/share/fish/vendor_completions.d/*
 /usr/share/hstore
+%license /usr/share/licenses/hstore
 /usr/share/man/man1/*
 /usr/share/zsh/site-functions/*

@@ -12,6 +12,7 @@ step 'images'
 build_images
 podman tag hstore:local hstore{,-trial}-n{1,2,3}
 podman run --rm --entrypoint grep hstore:local -q CERTIFICATE /etc/ssl/certs/ca-certificates.crt
+podman run --rm --entrypoint sh hstore:local -ec 'cd /usr/share/licenses/hstore; ls LICENSE crates.txt rust-std.html'
 # Unlike Docker, podman would give a volume to the container's user.
 podman run --rm --user 12345 --passwd=false --image-volume ignore --entrypoint sh hstore:local -ec 'hstore-server start --detach; hstore-cli set foo bar'
 export DOCKER_HOST=unix:///run/podman.sock COMPOSE_PROGRESS=quiet

@@ -55,7 +55,8 @@ trap 'on_all journalctl -u hstore -u etcd >/var/log/journal.log' EXIT
 for n in 1 2 3; do
   boot $n
   # RPM's database does not know what Debian has installed.
-  if [ $n -eq 3 ]; then on $n rpm --install --nodeps hstore.rpm; else on $n dpkg -i hstore.deb; fi
+  if [ $n -eq 3 ]; then on $n rpm --install --nodeps --excludedocs hstore.rpm; else on $n dpkg -i hstore.deb; fi
+  on $n 'grep -q NOTICE /usr/share/licenses/hstore/crates.txt'
   prints '600 root' on $n "stat -c '%a %U' /etc/hstore/hstore.env"
   on $n 'install -D -m 600 secret /etc/credstore/hstore.secret'
   refuses inactive on $n systemctl is-active hstore

@@ -30,6 +30,8 @@ mod test;
 mod tidy;
 mod verify;
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser};
 
@@ -77,6 +79,11 @@ enum Task {
         #[arg(long)]
         debug: bool,
     },
+    /// Write the license notices of static programs for this machine, as the Dockerfile needs them.
+    Notices {
+        /// The installation prefix. The files go to share/licenses/hstore in it.
+        prefix: PathBuf,
+    },
     /// Compile for macOS, or run the code for other systems than Linux on this one.
     Portability(portability::Options),
     /// Run the checks that a release needs in addition to CI. Takes hours, and resumes.
@@ -116,6 +123,7 @@ pub fn run() -> Result<()> {
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
         Task::InstallCheck { debug } => dist::installation(debug),
+        Task::Notices { prefix } => dist::write_notices(&prefix),
         Task::Portability(options) => portability::run(&options),
         Task::ReleaseCheck(options) => release_check::run(&options),
         Task::Soak(options) => soak::run(&options),

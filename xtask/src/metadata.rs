@@ -23,6 +23,14 @@ pub(crate) fn metadata_of(dir: &Path) -> Result<Metadata> {
     serde_json::from_str(&text).context("cannot parse the output of `cargo metadata`")
 }
 
+/// Returns the metadata of the workspace and of its dependencies on the platform `triple`.
+pub(crate) fn metadata_with_dependencies(triple: &str) -> Result<Metadata> {
+    let mut command = cargo();
+    command.args(["metadata", "--locked", "--format-version", "1"]);
+    let text = read(command.args(["--filter-platform", triple]))?;
+    serde_json::from_str(&text).context("cannot parse the output of `cargo metadata`")
+}
+
 /// The parts of `cargo metadata` that tasks read.
 #[derive(serde::Deserialize)]
 pub(crate) struct Metadata {
@@ -30,10 +38,15 @@ pub(crate) struct Metadata {
     pub(crate) target_directory: String,
 }
 
-/// A workspace crate.
+/// A crate.
 #[derive(serde::Deserialize)]
 pub(crate) struct Package {
     pub(crate) name: String,
+    #[serde(default)]
+    pub(crate) version: String,
+    #[serde(default)]
+    pub(crate) authors: Vec<String>,
+    pub(crate) repository: Option<String>,
     #[serde(default)]
     pub(crate) manifest_path: PathBuf,
     /// Normal, dev and build dependencies.

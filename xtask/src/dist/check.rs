@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 use rustix::net::{self, AddressFamily, SocketType};
 
 use super::target::Target;
-use super::{PROGRAMS, tree};
+use super::{PROGRAMS, notices, tree};
 use crate::shell;
 
 const START_TIMEOUT: Duration = Duration::from_mins(1);
@@ -52,8 +52,11 @@ pub(super) fn packages(target: Target<'_>, tarball: &Path, deb: &Path, rpm: &Pat
             "{} has another server",
             package.display()
         );
-        for path in [tree::UNIT, tree::LICENSE, tree::MAN_PAGES] {
-            let is_present = prefix.join(path).exists();
+        let licenses = [notices::OWN, notices::CRATES, notices::RUST_STD].into_iter();
+        let licenses = licenses.chain(target.is_static.then_some(notices::GLIBC));
+        let licenses = licenses.map(|name| format!("{}/{name}", tree::LICENSES));
+        for path in licenses.chain([tree::UNIT, tree::MAN_PAGES].map(str::to_owned)) {
+            let is_present = prefix.join(&path).exists();
             ensure!(is_present, "{} lacks {path}", package.display());
         }
         run_cluster(target, &prefix.join("bin"))?;

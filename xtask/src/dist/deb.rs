@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::target::Target;
-use super::{PROGRAMS, VERSION, tree, write_file};
+use super::{PROGRAMS, VERSION, notices, tree, write_file};
 use crate::shell;
 
 const CONFFILE: &str = "etc/hstore/hstore.env";
@@ -27,6 +27,11 @@ pub(super) fn build(
     fs::create_dir_all(root.join("etc/hstore"))?;
     fs::rename(prefix, &usr)?;
     fs::rename(usr.join(tree::SETTINGS), root.join(CONFFILE))?;
+    // Debian requires the package's own license at this path.
+    fs::copy(
+        usr.join(tree::LICENSES).join(notices::OWN),
+        usr.join("share/doc/hstore/copyright"),
+    )?;
     // Debian's zsh searches `site-functions` only below /usr/local.
     let zsh = usr.join("share/zsh");
     fs::rename(zsh.join("site-functions"), zsh.join("vendor-completions"))?;

@@ -7,6 +7,7 @@
 mod check;
 mod deb;
 pub(crate) mod deploy;
+mod notices;
 mod rpm;
 mod sbom;
 mod target;
@@ -108,7 +109,7 @@ fn package(options: &Options, target: Target<'_>, output: &Path) -> Result<Strin
     let rpm = rpm::build(target, &prefix, output, rpm_payload)?;
     let deb = deb::build(target, &prefix, output, &deb_compression)?;
     let sbom = output.join(format!("{name}.cdx.json"));
-    fs::write(&sbom, sbom::write(target)?)?;
+    fs::write(&sbom, format!("{:#}\n", sbom::document(target)?))?;
     let files = [&tarball, &deb, &rpm, &sbom];
     for file in files {
         println!("dist: wrote {}", file.display());
@@ -118,6 +119,15 @@ fn package(options: &Options, target: Target<'_>, output: &Path) -> Result<Strin
     }
     let names = files.map(|path| path.file_name().unwrap_or_default());
     shell::read(Command::new("sha256sum").current_dir(output).args(names))
+}
+
+/// `cargo xtask notices`: adds the notices of static programs for this machine to `prefix`.
+pub(crate) fn write_notices(prefix: &Path) -> Result<()> {
+    let target = Target {
+        is_static: true,
+        ..Target::HOST
+    };
+    notices::write(target, &prefix.join(tree::LICENSES))
 }
 
 /// Lists the crates of an optimized build, one `NAME VERSION ... FEATURE,FEATURE` per line.

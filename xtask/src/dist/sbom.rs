@@ -16,50 +16,70 @@ use crate::shell;
 /// The reference of the whole package.
 const ROOT: &str = "hstore";
 
+/// The names of the components that are not crates.
+pub(super) const RUST_STD: &str = "rust-std";
+pub(super) const GLIBC: &str = "glibc";
+
 /// Returns the document for the programs of `target`.
-pub(super) fn write(target: Target<'_>) -> Result<String> {
+pub(super) fn document(target: Target<'_>) -> Result<Value> {
     let tree = shell::read(
         shell::cargo()
             .args(["tree", "--locked", "--edges=normal,no-proc-macro"])
             .args(["--prefix=depth", "--format= {p}|{l}|"])
-            .arg(format!("--target={}-unknown-linux-gnu", target.arch))
+            .args(["--target", &target.triple()])
             .args(PROGRAMS.map(|name| format!("--package={name}"))),
     )?;
-    let rustc = shell::read(Command::new("rustc").arg("--version"))?;
-    let rustc = rustc.split(' ').nth(1).context("rustc has no version")?;
-    let mut others = vec![library("rust-std", rustc, "MIT OR Apache-2.0")];
+    let mut others = vec![rust_std()?];
     if target.is_static {
-        others.push(library(
-            "glibc",
-            &glibc_version(target)?,
-            "LGPL-2.1-or-later",
-        ));
+        others.push(glibc(target)?);
     }
     let lock = fs::read_to_string(shell::root().join("Cargo.lock"))?;
-    let document = describe(&tree, &lock, others)?;
-    Ok(serde_json::to_string_pretty(&document)? + "\n")
+    describe(&tree, &lock, others)
 }
 
-/// Asks the C compiler, whose library the linker uses.
-fn glibc_version(target: Target<'_>) -> Result<String> {
-    let macros = shell::read(Command::new(target.tool("gcc")).args([
-        "-E",
-        "-dM",
-        "-include",
-        "features.h",
-        "-xc",
-        "/dev/null",
-    ]))?;
-    let value = |name: &str| {
-        let prefix = format!("#define {name} ");
-        let value = macros.lines().find_map(|line| line.strip_prefix(&prefix));
-        value.context("the C library is not glibc")
+/// Advisories name the library as part of the product `rust`.
+fn rust_std() -> Result<Value> {
+    let rustc = shell::read(Command::new("rustc").arg("--version"))?;
+    let version = rustc.split(' ').nth(1).context("rustc has no version")?;
+    let mut component = library(RUST_STD, version, "MIT OR Apache-2.0");
+    component["purl"] = format!("pkg:generic/rust@{version}").into();
+    component["cpe"] = cpe("rust-lang:rust", version).into();
+    Ok(component)
+}
+
+/// Describes the package with the C compiler's static library, which the linker uses.
+fn glibc(target: Target<'_>) -> Result<Value> {
+    let archive = shell::read(Command::new(target.tool("gcc")).arg("-print-file-name=libc.a"))?;
+    let archive = fs::canonicalize(archive.trim()).context("the C compiler has no libc.a")?;
+    let owner = shell::read(Command::new("dpkg-query").arg("--search").arg(archive))?;
+    let (package, _path) = owner.split_once(": ").context("libc.a has no package")?;
+    let format = "--showformat=${source:Package} (= ${source:Version}), ${Built-Using}";
+    let sources = shell::read(Command::new("dpkg-query").args(["--show", format, package]))?;
+    describe_glibc(&sources, &fs::read_to_string("/etc/os-release")?)
+        .with_context(|| format!("{package} is not a distribution's build of glibc"))
+}
+
+/// `sources` lists source packages as `NAME (= VERSION)`. The CPE has the upstream version. The purl
+/// has the distribution's, from which a scanner can tell which fixes were backported.
+fn describe_glibc(sources: &str, os_release: &str) -> Option<Value> {
+    let mut sources = sources.split(", ");
+    let version = sources.find_map(|it| it.strip_prefix("glibc (= ")?.strip_suffix(')'))?;
+    let field = |prefix: &str| {
+        let value = os_release.lines().find_map(|it| it.strip_prefix(prefix));
+        value.map(|value| value.trim_matches('"'))
     };
-    Ok(format!(
-        "{}.{}",
-        value("__GLIBC__")?,
-        value("__GLIBC_MINOR__")?
-    ))
+    let vendor = field("ID=")?;
+    let release = field("VERSION_ID=").or_else(|| field("VERSION_CODENAME="))?;
+    let mut component = library(GLIBC, version, "LGPL-2.1-or-later");
+    let encoded = version.replace('+', "%2B");
+    component["purl"] =
+        format!("pkg:deb/{vendor}/glibc@{encoded}?arch=source&distro={vendor}-{release}").into();
+    component["cpe"] = cpe("gnu:glibc", version.split('-').next()?).into();
+    Some(component)
+}
+
+fn cpe(product: &str, version: &str) -> String {
+    format!("cpe:2.3:a:{product}:{version}:*:*:*:*:*:*:*")
 }
 
 fn library(name: &str, version: &str, license: &str) -> Value {
@@ -129,6 +149,18 @@ fn parse_line(line: &str, lock: &str) -> Option<(usize, Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn identifies_the_glibc_of_a_native_and_of_a_cross_compiler() {
+        let os = "VERSION_ID=\"12\"\nID=debian\n";
+        let native = describe_glibc("glibc (= 2.36-9+deb12u1), ", os).unwrap();
+        let purl = "pkg:deb/debian/glibc@2.36-9%2Bdeb12u1?arch=source&distro=debian-12";
+        assert_eq!(native["purl"], purl);
+        assert_eq!(native["cpe"], "cpe:2.3:a:gnu:glibc:2.36:*:*:*:*:*:*:*");
+        let cross = "cross-toolchain-base (= 66), linux (= 6.1.4-1), glibc (= 2.36-8)";
+        assert_eq!(describe_glibc(cross, os).unwrap()["version"], "2.36-8");
+        assert_eq!(describe_glibc("musl (= 1.2.3-1), ", os), None);
+    }
 
     #[test]
     fn lists_each_crate_once_with_its_dependencies() {

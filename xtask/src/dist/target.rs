@@ -26,6 +26,10 @@ impl Target<'_> {
         self.arch != Self::HOST.arch
     }
 
+    pub(super) fn triple(self) -> String {
+        format!("{}-unknown-linux-gnu", self.arch)
+    }
+
     /// Returns the name of a compiler or binutils program for this architecture.
     pub(super) fn tool(self, name: &str) -> String {
         if self.is_foreign() {
@@ -60,7 +64,7 @@ impl Target<'_> {
         if !self.is_static {
             return shell::build(profile, &PROGRAMS);
         }
-        let triple = format!("{}-unknown-linux-gnu", self.arch);
+        let triple = self.triple();
         let mut cargo = shell::cargo();
         cargo
             .args([

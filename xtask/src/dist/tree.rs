@@ -7,12 +7,13 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::target::Target;
-use super::{PROGRAMS, write_file};
+use super::{PROGRAMS, notices, write_file};
 use crate::shell;
 
 pub(super) const UNIT: &str = "lib/systemd/system/hstore.service";
 pub(super) const SETTINGS: &str = "share/doc/hstore/hstore.env";
-pub(super) const LICENSE: &str = "share/doc/hstore/copyright";
+/// Not below `share/doc`, which minimal installations omit.
+pub(super) const LICENSES: &str = "share/licenses/hstore";
 pub(super) const MAN_PAGES: &str = "share/man/man1";
 
 /// Strips the programs in `binaries` into `prefix`, and adds everything that accompanies them.
@@ -55,21 +56,8 @@ pub(super) fn write(target: Target<'_>, binaries: &Path, prefix: &Path) -> Resul
             "packaging/helm/files/dashboard.json",
             "share/hstore/dashboard.json",
         ),
-        ("LICENSE", LICENSE),
     ] {
         write_file(&prefix.join(path), fs::read(shell::root().join(source))?)?;
     }
-    if target.is_static {
-        let doc = prefix.join("share/doc/hstore");
-        fs::copy(
-            shell::root().join("packaging/glibc.txt"),
-            doc.join("glibc.txt"),
-        )?;
-        shell::run(
-            Command::new("cp")
-                .arg("/usr/share/common-licenses/LGPL-2.1")
-                .arg(doc),
-        )?;
-    }
-    Ok(())
+    notices::write(target, &prefix.join(LICENSES))
 }
