@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, select_ok};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{LookupError, Outcome, Record, Resolver};
+use super::{GRACE, KEPT_GRACE, LookupError, Outcome, Record, Resolver};
 use crate::address::Address;
 
 /// How long a caller without a deadline waits for a lookup. It allows for one unresponsive name
@@ -20,7 +20,7 @@ pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Debug)]
 pub struct Lookup {
     pub(super) outcome: watch::Receiver<Option<Outcome>>,
-    pub(super) grace_ends_at: Instant,
+    pub(super) started_at: Instant,
     pub(super) remembered: Option<Arc<Record>>,
     pub(super) is_denied: bool,
     pub(super) is_kept: bool,
@@ -39,7 +39,7 @@ impl Lookup {
     pub(super) fn ended(outcome: Outcome) -> Lookup {
         Lookup {
             outcome: watch::channel(Some(outcome)).1,
-            grace_ends_at: Instant::now(),
+            started_at: Instant::now(),
             remembered: None,
             is_denied: false,
             is_kept: false,
@@ -55,8 +55,9 @@ impl Lookup {
 
     /// Like [`Lookup::current`], but returns `None` once the lookup counts as slow.
     pub async fn prompt(&self) -> Option<Result<Arc<Record>, LookupError>> {
-        let grace = self.grace_ends_at.saturating_duration_since(Instant::now());
-        timeout(grace, self.current()).await.ok()
+        let grace = if self.is_kept { KEPT_GRACE } else { GRACE };
+        let left = grace.saturating_sub(self.started_at.elapsed());
+        timeout(left, self.current()).await.ok()
     }
 
     /// Returns the current record, or the remembered one if the lookup is slow or fails. The caller
@@ -78,6 +79,11 @@ impl Lookup {
             }),
             Err(error) => self.fallback(&error).map(remembered).ok_or(error),
         }
+    }
+
+    /// Returns the time at which this lookup began.
+    pub fn started_at(&self) -> Instant {
+        self.started_at
     }
 
     /// Returns the last record that DNS gave before this lookup.

@@ -10,6 +10,7 @@
 //! [ADR 0040]: ../../../../docs/adr/0040-dialing.md
 
 mod lookup;
+mod name_servers;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use std::{fmt, io, thread};
 use tokio::sync::watch;
 
 pub use self::lookup::{Answer, LOOKUP_TIMEOUT, Lookup, await_lookup};
+pub use self::name_servers::resolver_config;
 
 /// Further lookups wait in a queue, which `ENTRIES_MAX` bounds.
 const THREADS_MAX: usize = 64;
@@ -52,7 +54,7 @@ const RECORD_AGE_MAX: Duration = Duration::from_mins(10);
 pub enum Query {
     /// The addresses of a host.
     Host(String),
-    /// The name of an address.
+    /// The names of an address.
     Reverse(IpAddr),
 }
 
@@ -61,6 +63,8 @@ pub enum Query {
 pub struct Record {
     /// The host name.
     pub name: String,
+    /// The further names in the answer to a reverse query.
+    pub aliases: Vec<String>,
     /// The addresses, with port 0. Unlike an IP address, a socket address can have an IPv6 zone.
     pub addresses: Vec<SocketAddr>,
 }
@@ -70,8 +74,28 @@ impl Record {
     pub fn new(name: &str, addresses: &[IpAddr]) -> Record {
         Record {
             name: name.to_owned(),
+            aliases: Vec::new(),
             addresses: addresses.iter().map(|ip| (*ip, 0).into()).collect(),
         }
+    }
+
+    /// Creates the answer to a reverse query, unless there are no names. It does not depend on their
+    /// order, which many name servers rotate.
+    pub fn of_address(address: IpAddr, mut names: Vec<String>) -> Option<Record> {
+        names.sort();
+        names.dedup();
+        let (name, aliases) = names.split_first()?;
+        Some(Record {
+            aliases: aliases.to_vec(),
+            ..Record::new(name, &[address])
+        })
+    }
+
+    /// Returns the name and the aliases.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.name)
+            .chain(&self.aliases)
+            .map(String::as_str)
     }
 
     /// Returns the addresses with `port`.
@@ -87,7 +111,7 @@ impl Record {
 /// The reason that a lookup returned no record.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LookupError {
-    /// DNS answered that there is no such record.
+    /// DNS answered that there is no such record, or the host uses no DNS.
     #[error("{0}")]
     NotFound(String),
     /// There was no answer, so the record may exist.
@@ -178,6 +202,13 @@ impl Resolver {
             self.add_thread(&mut state);
         }
         lookup
+    }
+
+    /// Returns what is known about `query`, without starting a lookup. Do not wait for the result,
+    /// because there may never have been one.
+    pub fn peek(&self, query: &Query) -> Option<Lookup> {
+        let state = self.state();
+        Some(state.entries.get(query)?.subscribe(Instant::now()))
     }
 
     /// Resolves hosts concurrently, and [keeps](Resolver::keep) them. Blocks until their lookups
@@ -369,7 +400,7 @@ impl Entry {
         let remembered = self.remembered.as_ref().filter(is_usable);
         Lookup {
             outcome: self.outcome.subscribe(),
-            grace_ends_at: self.started_at + if self.is_kept { KEPT_GRACE } else { GRACE },
+            started_at: self.started_at,
             remembered: remembered.map(|(record, _)| Arc::clone(record)),
             is_denied: self.is_denied,
             is_kept: self.is_kept,
