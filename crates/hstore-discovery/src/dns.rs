@@ -9,8 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use futures::future::join_all;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
-use hstore_net::dns::{LOOKUP_TIMEOUT, Resolver};
+use hstore_net::dns::{LOOKUP_TIMEOUT, Resolver, resolver_config};
 use tokio::time::timeout;
 
 /// A seed with more SRV records or addresses is rejected. Truncating the list could hide a node
@@ -132,8 +133,9 @@ async fn query_service(name: &str) -> Result<(TokioResolver, Vec<(String, u16)>)
         }
     };
     // A new resolver has no cache, so a waiting node sees new records at once.
-    let builder = TokioResolver::builder_tokio().map_err(failed)?;
-    let resolver = builder.build().map_err(failed)?;
+    let (config, options) = resolver_config().map_err(failed)?;
+    let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let resolver = builder.with_options(options).build().map_err(failed)?;
     let lookup = resolver.srv_lookup(name).await.map_err(failed)?;
     let targets: Vec<(String, u16)> = lookup
         .answers()

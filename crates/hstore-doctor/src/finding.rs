@@ -118,6 +118,7 @@ codes! {
     AnonymousAccess = "anonymous_access", "A node serves clients that have no credentials.";
     BackupStopped = "backup_stopped", "A restore has turned the continuous backup off.";
     SettingMissing = "setting_missing", "A node has a variable for a setting that the cluster never had.";
+    PeerRefused = "peer_refused", "A node refuses the certificate of a peer.";
 }
 
 /// A diagnosed problem and its suggested fix.

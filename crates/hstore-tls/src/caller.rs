@@ -167,7 +167,7 @@ pub(crate) enum NotAllowed {
     Host(Vec<String>),
     #[error(
         "the certificate does not name {0}, where the connection comes from; make one of its names \
-         resolve to that address, add the address, or pass --peer-skip-client-san-verification"
+         resolve to that address or match its reverse lookup, add the address, or pass --peer-skip-client-san-verification"
     )]
     Address(IpAddr),
     #[error(

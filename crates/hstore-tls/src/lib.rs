@@ -16,6 +16,7 @@ mod jwt_key;
 mod managed;
 mod origin;
 mod presented;
+mod refusals;
 mod revocation;
 mod secret;
 mod security;

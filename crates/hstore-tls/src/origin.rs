@@ -1,5 +1,8 @@
 //! Checks that a peer's certificate names the address from which it connects (ADR 0040).
 //!
+//! The rule is that of etcd's `checkCertSAN`, except that names are compared as in DNS: without
+//! regard to case or a final dot.
+//!
 //! Invariants:
 //! - Only an answer of DNS links a name to an address. While DNS does not respond, its last answer
 //!   counts, because a new leader opens new connections.
@@ -11,16 +14,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
-use hstore_net::dns::{LookupError, Query, Record, Resolver};
-use tokio::time::{sleep, timeout};
+use futures::{StreamExt as _, stream};
+use hstore_net::dns::{Lookup, LookupError, Query, Record, Resolver};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::caller::NotAllowed;
 use crate::certificate::Fields;
 
-/// Further names of a certificate are not resolved.
+/// The lookups that one check runs at a time. Further names wait.
 const LOOKUPS_MAX: usize = 16;
 
 /// Shorter than the listener's limit for a handshake, so that the log names the cause. The lookup
@@ -76,7 +78,8 @@ enum Evidence {
 
 impl Origin {
     /// Checks that the certificate names `remote`, directly or through DNS. A certificate without
-    /// names passes, as in etcd. A wildcard must cover the name that `remote` resolves to.
+    /// names passes. Otherwise one of its names must resolve to `remote`, or match one of the names
+    /// that `remote` resolves to.
     ///
     /// Returns the origin if it passed through DNS.
     pub(crate) async fn check(
@@ -87,14 +90,17 @@ impl Origin {
     ) -> Result<Option<Origin>, NotAllowed> {
         let fields = Fields::parse(leaf).ok_or(NotAllowed::Malformed)?;
         let remote = remote.to_canonical();
-        if fields.addresses.contains(&remote)
+        if (fields.addresses.iter()).any(|it| it.to_canonical() == remote)
             || fields.addresses.is_empty() && fields.dns_names.is_empty()
         {
             return Ok(None);
         }
         let (wildcards, mut names): (Vec<_>, Vec<_>) =
             (fields.dns_names.into_iter()).partition(|name| name.starts_with("*."));
-        names.truncate(LOOKUPS_MAX);
+        names.retain(|name| !is_obsolete_address(name));
+        if names.is_empty() && wildcards.is_empty() {
+            return Err(NotAllowed::Address(remote));
+        }
         let mut origin = Origin {
             peer: (remote, leaf.clone().into_owned()),
             names,
@@ -138,21 +144,46 @@ impl Origin {
     /// Returns the best evidence of all names. Unless `waits` is set, a remembered answer is used as
     /// soon as its lookup is slow.
     async fn evidence(&self, resolver: &Resolver, waits: bool) -> Evidence {
-        let mut queries: Vec<Query> = self.names.iter().cloned().map(Query::Host).collect();
-        if !self.wildcards.is_empty() {
-            queries.push(Query::Reverse(self.peer.0));
+        let hosts = self.names.iter().cloned().map(Query::Host);
+        let (mut remembered, mut others) = (Vec::new(), Vec::new());
+        for query in std::iter::once(Query::Reverse(self.peer.0)).chain(hosts) {
+            match resolver.peek(&query) {
+                Some(last) if self.is_remembered(&query, &last) => remembered.push(query),
+                last => others.push((last.map(|it| it.started_at()), query)),
+            }
         }
-        let mut lookups = FuturesUnordered::new();
-        for query in &queries {
-            lookups.push(async move { (query, self.ask(resolver, query, waits).await) });
+        // If there is no time for all names, the peer's next attempt continues with the rest.
+        others.sort_by_key(|(asked_at, query)| (matches!(query, Query::Host(_)), *asked_at));
+        let others = others.into_iter().map(|(_asked_at, query)| query).collect();
+        let mut failure = Evidence::Contradicted;
+        for queries in [remembered, others] {
+            match self.ask_all(resolver, queries, waits).await {
+                Evidence::Contradicted => {}
+                Evidence::Unavailable => failure = Evidence::Unavailable,
+                evidence => return evidence,
+            }
         }
+        failure
+    }
+
+    /// Asks in the order of `queries`, until one admits the peer.
+    async fn ask_all(&self, resolver: &Resolver, queries: Vec<Query>, waits: bool) -> Evidence {
+        let deadline = Instant::now() + LOOKUP_TIMEOUT;
+        let ask = |query: Query| async move {
+            let evidence = self.ask(resolver, &query, waits, deadline).await;
+            (query, evidence)
+        };
+        let mut lookups = stream::iter(queries).map(ask).buffer_unordered(LOOKUPS_MAX);
         let mut failure = Evidence::Contradicted;
         while let Some((query, evidence)) = lookups.next().await {
             match evidence {
                 Evidence::Confirmed | Evidence::Remembered => {
-                    resolver.keep(query);
+                    resolver.keep(&query);
                     return evidence;
                 }
+                // Many networks serve no reverse lookups, which only a wildcard depends on.
+                Evidence::Unavailable
+                    if matches!(query, Query::Reverse(_)) && self.wildcards.is_empty() => {}
                 Evidence::Unavailable => failure = evidence,
                 Evidence::Contradicted => {}
             }
@@ -160,17 +191,23 @@ impl Origin {
         failure
     }
 
-    async fn ask(&self, resolver: &Resolver, query: &Query, waits: bool) -> Evidence {
+    async fn ask(
+        &self,
+        resolver: &Resolver,
+        query: &Query,
+        waits: bool,
+        deadline: Instant,
+    ) -> Evidence {
+        if Instant::now() >= deadline {
+            return Evidence::Unavailable;
+        }
         let lookup = resolver.lookup(query);
-        let last_matched = lookup
-            .last_record()
-            .is_some_and(|it| self.matches(query, it));
-        let outlasts_name = last_matched && self.entry.get().is_some();
-        let is_remembered = outlasts_name || last_matched && !lookup.is_denied();
+        let is_remembered = self.is_remembered(query, &lookup);
+        let outlasts_name = is_remembered && self.entry.get().is_some();
         let outcome = if is_remembered && !waits {
             lookup.prompt().await
         } else {
-            timeout(LOOKUP_TIMEOUT, lookup.current()).await.ok()
+            timeout_at(deadline, lookup.current()).await.ok()
         };
         match outcome {
             Some(Ok(record)) if self.matches(query, &record) => Evidence::Confirmed,
@@ -182,25 +219,47 @@ impl Origin {
         }
     }
 
+    /// Returns whether the last record before `lookup` admits the peer while there is no new one.
+    fn is_remembered(&self, query: &Query, lookup: &Lookup) -> bool {
+        let last_matched = (lookup.last_record()).is_some_and(|it| self.matches(query, it));
+        last_matched && (self.entry.get().is_some() || !lookup.is_denied())
+    }
+
     fn matches(&self, query: &Query, record: &Record) -> bool {
         match query {
-            Query::Host(_) => record.addresses.iter().any(|it| it.ip() == self.peer.0),
-            Query::Reverse(_) => self.wildcards.iter().any(|it| covers(it, &record.name)),
+            Query::Host(_) => {
+                (record.addresses.iter()).any(|it| it.ip().to_canonical() == self.peer.0)
+            }
+            Query::Reverse(_) => record.names().any(|host| {
+                let is_host = |name: &String| name.trim_end_matches('.').eq_ignore_ascii_case(host);
+                self.names.iter().any(is_host) || self.wildcards.iter().any(|it| covers(it, host))
+            }),
         }
     }
 }
 
 /// Returns whether `host` is below the domain of `wildcard`, at any depth, as in etcd.
-pub(crate) fn covers(wildcard: &str, host: &str) -> bool {
+fn covers(wildcard: &str, host: &str) -> bool {
     let suffix = wildcard.trim_start_matches('*').to_ascii_lowercase();
-    host.trim_end_matches('.')
-        .to_ascii_lowercase()
-        .ends_with(&suffix)
+    host.to_ascii_lowercase().ends_with(&suffix)
+}
+
+/// Returns whether the C library would take `name` for an address in an obsolete notation, such as
+/// `10.1` or `0x0a000001`. For etcd it is a name that does not exist.
+fn is_obsolete_address(name: &str) -> bool {
+    let is_number = |part: &str| match part.to_ascii_lowercase().strip_prefix("0x") {
+        Some(digits) => digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        None => part.bytes().all(|byte| byte.is_ascii_digit()),
+    };
+    name.split('.').all(is_number) && name.parse::<IpAddr>().is_err()
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+    use std::sync::mpsc;
+
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -219,15 +278,26 @@ mod tests {
     }
 
     impl World {
-        /// Returns a world with a host name in the certificate, and one with a wildcard.
-        fn both() -> [World; 2] {
-            let host = Query::Host("n1.db.test".to_owned());
-            [("n1.db.test", host), ("*.db.test", Query::Reverse(REMOTE))].map(|(name, query)| {
+        /// Returns a world for each way in which DNS links a certificate to an address.
+        fn all() -> [World; 3] {
+            let ways = [
+                ("n1.db.test", Query::Host("n1.db.test".to_owned())),
+                ("n1.db.test", Query::Reverse(REMOTE)),
+                ("*.db.test", Query::Reverse(REMOTE)),
+            ];
+            ways.map(|(name, query)| {
                 let reply = Arc::new(Mutex::new(down()));
                 let shared = Arc::clone(&reply);
                 let issued = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+                let is_reverse = matches!(query, Query::Reverse(_));
+                let backend = move |asked: &Query| match shared.lock().unwrap().clone() {
+                    Ok(_) if matches!(asked, Query::Reverse(_)) != is_reverse => {
+                        Err(LookupError::NotFound(String::new()))
+                    }
+                    reply => reply,
+                };
                 World {
-                    resolver: Resolver::new(move |_query| shared.lock().unwrap().clone()),
+                    resolver: Resolver::new(backend),
                     reply,
                     query,
                     leaf: issued.cert.der().clone(),
@@ -236,11 +306,18 @@ mod tests {
             })
         }
 
-        /// Waits until the resolver has received `reply`.
+        /// Waits until the resolver has received `reply`, and reuses no earlier one.
         async fn set(&self, reply: Reply) {
             let expected = format!("{reply:?}");
             *self.reply.lock().unwrap() = reply;
+            let changed_at = std::time::Instant::now();
             let received = async {
+                let host = Query::Host("n1.db.test".to_owned());
+                for query in [host, Query::Reverse(REMOTE), Query::Reverse(OTHER)] {
+                    while self.resolver.lookup(&query).started_at() < changed_at {
+                        sleep(Duration::from_millis(5)).await;
+                    }
+                }
                 while format!("{:?}", self.resolver.lookup(&self.query).current().await) != expected
                 {
                     sleep(Duration::from_millis(5)).await;
@@ -264,7 +341,7 @@ mod tests {
 
     #[tokio::test]
     async fn last_answer_verifies_only_its_own_address_while_dns_is_down() {
-        for world in World::both() {
+        for world in World::all() {
             let unknown = world.check().await;
             assert!(matches!(unknown, Err(NotAllowed::Unresolved(_))));
             world.set(Ok(matching())).await;
@@ -281,7 +358,7 @@ mod tests {
     async fn contradicting_answer_ends_the_verification_and_its_connections() {
         let moved = Ok(Record::new("other.test", &[[192, 0, 2, 2].into()]));
         for reply in [moved, Err(LookupError::NotFound(String::new()))] {
-            for world in World::both() {
+            for world in World::all() {
                 world.resolver.restore(&world.query, matching());
                 let origin = world.check().await.unwrap().unwrap();
                 let ended = || origin.contradicted(&world.resolver);
@@ -298,7 +375,7 @@ mod tests {
 
     #[tokio::test]
     async fn removed_name_admits_only_a_confirmed_peer_that_has_stayed_connected() {
-        for (world, twin) in World::both().into_iter().zip(World::both()) {
+        for (world, twin) in World::all().into_iter().zip(World::all()) {
             world.set(Ok(matching())).await;
             let first = world.check().await.unwrap();
             world.set(Err(LookupError::NotFound(String::new()))).await;
@@ -316,8 +393,39 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn names_beyond_those_that_time_out_are_tried_next() {
+        let mut names: Vec<String> = (0..2 * LOOKUPS_MAX)
+            .map(|it| format!("{it}.test"))
+            .collect();
+        names[LOOKUPS_MAX + 3] = "n1.db.test".to_owned();
+        let issued = rcgen::generate_simple_self_signed(names).unwrap();
+        // The other lookups hang until the test ends.
+        let (_running, ended) = mpsc::channel::<()>();
+        let ended = Mutex::new(ended);
+        let resolver = Resolver::new(move |query| match query {
+            Query::Host(name) if name == "n1.db.test" => Ok(matching()),
+            _ => {
+                let _disconnected = ended.lock().unwrap().recv();
+                down()
+            }
+        });
+        let confirmed = ConfirmedPeers::default();
+        let check = || Origin::check(&resolver, &confirmed, issued.cert.der(), REMOTE);
+        assert!(matches!(check().await, Err(NotAllowed::Unresolved(_))));
+        check().await.unwrap();
+        let asked_at = |name: &str| {
+            let lookup = resolver.peek(&Query::Host(name.to_owned()));
+            lookup.map(|it| it.started_at())
+        };
+        // From now on, the matching name is the only one that is asked.
+        let before = asked_at("31.test");
+        check().await.unwrap();
+        assert_eq!(asked_at("31.test"), before);
+    }
+
+    #[tokio::test]
     async fn moved_name_rejects_even_a_peer_that_has_stayed_connected() {
-        for world in World::both() {
+        for world in World::all() {
             world.set(Ok(matching())).await;
             let _open = world.check().await.unwrap();
             let moved = Ok(Record::new("other.test", &[OTHER]));

@@ -6,7 +6,7 @@
 //! - A connection keeps its [`Access`] only while the current configuration would grant the same.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +28,12 @@ use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::authority::credential_id;
-use crate::caller::{Access, Caller, Handshake, member_name};
+use crate::caller::{Access, Caller, CertificateRule, Handshake, NotAllowed, member_name};
 use crate::config::{Config, PortConfig, Protocol};
 use crate::error::SecurityError;
 use crate::managed::{self, NodeNames};
 use crate::origin::{ConfirmedPeers, Origin};
+use crate::refusals::Refusals;
 use crate::revocation::RevocationList;
 use crate::secret::{self, SharedSecret};
 use crate::stream::Stream;
@@ -68,6 +69,7 @@ pub struct Security {
     /// With etcd's peer URLs, whether the scheme of the peer listeners is `https`.
     is_peer_https: Option<bool>,
     confirmed_peers: ConfirmedPeers,
+    refusals: Refusals,
     /// Whether the client ports and the peer ports of other nodes may present any certificate.
     pub skips_server_verification: [bool; 2],
     /// Whether [`Port::Client`] treats a plaintext connection as [`Port::PlainClient`] does.
@@ -158,6 +160,31 @@ impl Security {
     /// Returns the reason that the revocation list of `port` is unusable.
     pub fn revocation_error(&self, port: Port) -> Option<Arc<str>> {
         self.revocation_lists[usize::from(port == Port::Peer)].error()
+    }
+
+    /// Returns the address and the reason for each certificate of a trusted CA that the peer port
+    /// has recently refused, and not admitted since.
+    pub fn refused_peers(&self) -> Vec<(IpAddr, String)> {
+        self.refusals.recent()
+    }
+
+    /// Returns why a member with the same configuration and resolver would refuse this node's peer
+    /// certificate on a connection from `source`.
+    pub async fn own_refusal(&self, source: IpAddr) -> Option<String> {
+        let config = self.current();
+        // Without a CA, the port asks for no certificate.
+        config.peer.trusted_ca.as_ref()?;
+        let rule = &config.peer.server.as_ref()?.with_certificate;
+        let identities = &config.peer.dialer.as_ref()?.client_auth_cert_resolver;
+        let schemes = config
+            .peer
+            .server
+            .as_ref()?
+            .verifier
+            .supported_verify_schemes();
+        let identity = identities.resolve(&[], &schemes)?;
+        let verdict = self.admit(rule, identity.cert.first()?, source).await;
+        verdict.err().map(|reason| reason.to_string())
     }
 
     /// Returns the allowed TLS versions and cipher suites.
@@ -295,14 +322,17 @@ impl Security {
         }
         let access = match (secret, server, chain.first()) {
             (None, Some(server), Some(leaf)) => {
-                let rule = &server.with_certificate;
-                let denied = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
-                if rule.checks_address {
-                    let (resolver, confirmed) = (Resolver::default(), &self.confirmed_peers);
-                    let checked = Origin::check(&resolver, confirmed, leaf, remote.ip()).await;
-                    handshake.origin = checked.map_err(denied)?;
+                let verdict = self
+                    .admit(&server.with_certificate, leaf, remote.ip())
+                    .await;
+                if port == Port::Peer {
+                    self.refusals
+                        .record(remote.ip(), leaf, verdict.as_ref().err());
                 }
-                rule.access(leaf).map_err(denied)?
+                let denied = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
+                let (access, origin) = verdict.map_err(denied)?;
+                handshake.origin = origin;
+                access
             }
             (None, Some(server), None) => server.without_certificate.clone(),
             (secret, ..) => Access::Enrolling {
@@ -346,6 +376,22 @@ impl Security {
         let resolver = Resolver::default();
         // Boxed, because every connection holds this future and few get here.
         select(pin!(changed), Box::pin(origin.contradicted(&resolver))).await;
+    }
+
+    /// Applies `rule` to a verified certificate that was presented from `remote`.
+    async fn admit(
+        &self,
+        rule: &CertificateRule,
+        leaf: &CertificateDer<'_>,
+        remote: IpAddr,
+    ) -> Result<(Access, Option<Origin>), NotAllowed> {
+        let access = rule.access(leaf)?;
+        if !rule.checks_address {
+            return Ok((access, None));
+        }
+        let resolver = Resolver::default();
+        let origin = Origin::check(&resolver, &self.confirmed_peers, leaf, remote).await?;
+        Ok((access, origin))
     }
 
     fn load(&self, supplied: &Supplied) -> Result<Config, SecurityError> {

@@ -186,6 +186,7 @@ impl Services {
             lifecycle: context.lifecycle,
             data_dir: context.data_folder,
             host_probe: context.examiner,
+            security: options.security.clone(),
             cluster_variables: Arc::clone(&options.cluster_variables),
             stats_history,
         });

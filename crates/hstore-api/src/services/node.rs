@@ -12,6 +12,7 @@ use hstore_proto::hstore::v1::{
 };
 use hstore_telemetry::logging::{LogRecord, RECENT};
 use hstore_telemetry::process::Stat;
+use hstore_tls::Security;
 use tonic::{Request, Response};
 
 use super::lifecycle::Lifecycle;
@@ -31,6 +32,7 @@ pub(crate) struct NodeService {
     pub(crate) lifecycle: Arc<dyn Lifecycle>,
     pub(crate) data_dir: String,
     pub(crate) host_probe: HostProbe,
+    pub(crate) security: Security,
     pub(crate) cluster_variables: Arc<[&'static str]>,
     pub(crate) stats_history: Arc<StatsHistory>,
 }
@@ -56,6 +58,10 @@ implement!(
                 ));
             }
             response.problems.extend(progress_problems(&self.node));
+            for (remote, reason) in self.security.refused_peers() {
+                let problem = progress::refusal_problem(remote, &reason);
+                response.problems.push(problem);
+            }
             let clock_problems = crate::clock::problems(&self.node).await;
             response.problems.extend(clock_problems);
             for cluster in self.node.archive_status().unwrap_or_default().predecessors {

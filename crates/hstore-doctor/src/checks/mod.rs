@@ -287,7 +287,8 @@ fn check_partitions(facts: &Facts, findings: &mut Vec<Finding>) {
         let peers = facts.not_reached_by(node.id);
         let is_reported = |it: &Finding| it.code == Code::NoLeader && it.nodes.contains(&node.name);
         let is_cut_off_learner = node.is_learner && findings.iter().any(is_reported);
-        if node.probe != Probe::Responding || peers.is_empty() || is_cut_off_learner {
+        let is_explained = is_cut_off_learner || progress::refuses_peer(node);
+        if node.probe != Probe::Responding || peers.is_empty() || is_explained {
             continue;
         }
         let name = &node.name;

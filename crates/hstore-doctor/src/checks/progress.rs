@@ -1,10 +1,13 @@
 //! Reports what keeps nodes from serving although they are in contact. A node lists these among its
 //! problems, as `TOPIC: DETAIL`.
 
+use std::net::IpAddr;
+
 use crate::Severity::{Note, Outage, Problem};
 use crate::{Code, Facts, Finding, NodeFacts};
 
 const LINK_TOPIC: &str = "faulty link to ";
+const REFUSAL_TOPIC: &str = "refused peer certificate from ";
 const STALL_TOPIC: &str = "stalled commit: ";
 
 /// The problem of a voter whose index exceeds a budget that is smaller than that of a majority.
@@ -18,6 +21,17 @@ pub fn link_problem(peer: &str, symptom: &str) -> String {
     format!("{LINK_TOPIC}{peer}: {symptom}")
 }
 
+/// Describes a certificate that the peer port refuses on connections from `remote`.
+pub fn refusal_problem(remote: IpAddr, reason: &str) -> String {
+    format!("{REFUSAL_TOPIC}{remote}: {reason}")
+}
+
+/// Returns whether `node` refuses a peer's certificate, which explains failed connections to it.
+pub(super) fn refuses_peer(node: &NodeFacts) -> bool {
+    let mut problems = node.status.iter().flat_map(|it| &it.problems);
+    problems.any(|it| it.starts_with(REFUSAL_TOPIC))
+}
+
 /// Describes a leader that cannot commit.
 pub fn stall_problem(voters: &[String]) -> String {
     format!("{STALL_TOPIC}no entries reach {}", voters.join(" and "))
@@ -29,11 +43,12 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         for problem in node.status.iter().flat_map(|it| &it.problems) {
             let link = problem.strip_prefix(LINK_TOPIC);
             if let Some((peer, symptom)) = link.and_then(|it| it.split_once(": ")) {
-                let message =
-                    format!("the link from {name} to {peer} carries heartbeats, but {symptom}");
-                let help = "compare the MTU of both hosts (`ip link`) with that of the path between them \
-                            (`tracepath HOST`), and check the firewalls and the logs of both nodes";
-                findings.push(Problem.finding(Code::LinkFaulty, &[name, peer], message, help));
+                findings.extend(link_finding(facts, name, peer, symptom));
+            } else if let Some(refusal) = problem.strip_prefix(REFUSAL_TOPIC) {
+                let (cause, help) = (refusal.split_once("; "))
+                    .unwrap_or((refusal, "reissue the certificate, or allow its name"));
+                let message = format!("{name} refuses the peer certificate from {cause}");
+                findings.push(Problem.finding(Code::PeerRefused, &[name], message, help));
             } else if let Some(detail) = problem.strip_prefix(STALL_TOPIC) {
                 let message =
                     format!("the leader {name} cannot commit: {detail}, so writes are unavailable");
@@ -51,6 +66,22 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Returns the finding for a faulty link, unless `peer` reports its cause.
+fn link_finding(facts: &Facts, name: &str, peer: &str, symptom: &str) -> Option<Finding> {
+    let message = format!("the link from {name} to {peer} carries heartbeats, but {symptom}");
+    if symptom.contains("certificate") {
+        let help = "check the peer certificates, trusted CAs and revocation lists of both nodes";
+        return Some(Problem.finding(Code::PeerRefused, &[name, peer], message, help));
+    }
+    let is_refusing = |node: &NodeFacts| node.name == peer && refuses_peer(node);
+    if symptom.starts_with("new connections fail") && facts.nodes.iter().any(is_refusing) {
+        return None;
+    }
+    let help = "compare the MTU of both hosts (`ip link`) with that of the path between them \
+                (`tracepath HOST`), and check the firewalls and the logs of both nodes";
+    Some(Problem.finding(Code::LinkFaulty, &[name, peer], message, help))
+}
+
 fn memory_effect(problem: &str) -> Option<&'static str> {
     match problem {
         MEMORY_PROBLEM => {
@@ -63,7 +94,12 @@ fn memory_effect(problem: &str) -> Option<&'static str> {
 
 /// Returns whether one of this module's findings explains why the node `name` is behind.
 pub(super) fn explains_lag(findings: &[Finding], name: &str) -> bool {
-    let is_cause = |it: &&Finding| matches!(it.code, Code::LinkFaulty | Code::MemoryShort);
+    let is_cause = |it: &&Finding| {
+        matches!(
+            it.code,
+            Code::LinkFaulty | Code::MemoryShort | Code::PeerRefused
+        )
+    };
     let mut nodes = findings.iter().filter(is_cause).flat_map(|it| &it.nodes);
     nodes.any(|it| it == name)
 }

@@ -589,6 +589,30 @@ fn loopback_address_matters_only_across_hosts() {
 }
 
 #[test]
+fn refused_certificate_replaces_only_the_link_faults_that_it_explains() {
+    let refuse = |facts: &mut Facts, symptom: &str| {
+        facts.status().problems = vec![progress::link_problem("n1", symptom)];
+        let refusal = progress::refusal_problem([10, 0, 0, 3].into(), "cause; remedy");
+        facts.nodes[0].status.as_mut().unwrap().problems = vec![refusal];
+    };
+    let findings = check("problem peer_refused n1", |it| {
+        refuse(it, "new connections fail (unexpected end of file)");
+    });
+    let message = "n1 refuses the peer certificate from 10.0.0.3: cause";
+    assert_eq!(
+        (&*findings[0].message, &*findings[0].help),
+        (message, "remedy")
+    );
+    check("problem link_faulty n3,n1; problem peer_refused n1", |it| {
+        refuse(it, "large packets are lost");
+    });
+    check("problem peer_refused n3,n1", |it| {
+        let symptom = "new connections fail (the server's certificate has expired)";
+        it.status().problems = vec![progress::link_problem("n1", symptom)];
+    });
+}
+
+#[test]
 fn nodes_in_contact_are_reported_if_they_make_no_progress() {
     let link = progress::link_problem("n1", "large packets are lost");
     let findings = check("problem link_faulty n3,n1", |it| {

@@ -5,53 +5,57 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
 
-use hickory_resolver::config::{NameServerConfig, ResolverConfig, ResolverOpts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::xfer::FirstAnswer as _;
-use hickory_resolver::net::{DnsError, DnsHandle as _, NetError};
-use hickory_resolver::proto::op::{DnsRequestOptions, Query};
+use hickory_resolver::config::{ResolverConfig, ResolverOpts};
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::op::{
+    DnsRequest, DnsRequestOptions, Message, MessageType, Query, ResponseCode,
+};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::{NameServerPool, PoolContext, TlsConfig, system_conf};
-use tokio::runtime::{Builder, Runtime};
+use hickory_resolver::system_conf;
 
 use super::LookupError;
 
+const PORT: u16 = 53;
+
+/// The TC bit, in the third byte of a message (RFC 1035, section 4.1.1).
+const TRUNCATED: u8 = 0x02;
+
 /// The name servers, for one blocking lookup.
 ///
-/// It bypasses hickory's resolver, which answers for loopback addresses by itself.
+/// hickory's resolver does not fit. It answers for loopback addresses by itself, and waits for its
+/// whole timeout if a server's port is closed.
 pub(super) struct NameServers {
     /// A server that fails moves to the end.
-    servers: VecDeque<NameServerConfig>,
+    servers: VecDeque<IpAddr>,
     search: Vec<Name>,
-    context: Arc<PoolContext>,
-    runtime: Runtime,
+    timeout: Duration,
+    attempts: usize,
 }
 
 impl NameServers {
     pub(super) fn of_host() -> Result<NameServers, LookupError> {
         let (config, options) = resolver_config().map_err(unavailable)?;
         let (domain, search, servers) = config.into_parts();
-        let tls = TlsConfig::new().map_err(unavailable)?;
-        let runtime = Builder::new_current_thread().enable_all().build();
         Ok(NameServers {
-            servers: servers.into(),
+            servers: servers.iter().map(|server| server.ip).collect(),
             search: if search.is_empty() {
                 domain.into_iter().collect()
             } else {
                 search
             },
-            context: Arc::new(PoolContext::new(options, tls)),
-            runtime: runtime.map_err(unavailable)?,
+            timeout: options.timeout.max(Duration::from_secs(1)),
+            attempts: options.attempts.max(1),
         })
     }
 
     /// Returns whether all servers need an IPv6 zone, which only the C library supports.
     pub(super) fn are_link_local(&self) -> bool {
-        (self.servers.iter())
-            .all(|it| matches!(it.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
+        (self.servers.iter()).all(|it| matches!(it, IpAddr::V6(ip) if ip.is_unicast_link_local()))
     }
 
     /// Returns the names in all PTR records of `ip`.
@@ -90,20 +94,9 @@ impl NameServers {
     /// Returns the records of the first answer, which has none if it is a denial.
     fn ask(&mut self, query: &Query) -> Result<Vec<RData>, LookupError> {
         let mut failure = NetError::NoConnections;
-        for _ in 0..self.servers.len() * self.context.options.attempts.max(1) {
-            let server = [self.servers[0].clone()];
-            let context = Arc::clone(&self.context);
-            let response = self.runtime.block_on(async {
-                let pool =
-                    NameServerPool::from_config(server, context, TokioRuntimeProvider::default());
-                let responses = pool.lookup(query.clone(), DnsRequestOptions::default());
-                responses.first_answer().await
-            });
-            match response {
-                Ok(response) => {
-                    return Ok(response.answers.iter().map(|it| it.data.clone()).collect());
-                }
-                Err(error) if is_denial(&error) => return Ok(Vec::new()),
+        for _ in 0..self.servers.len() * self.attempts {
+            match exchange((self.servers[0], PORT).into(), query, self.timeout) {
+                Ok(records) => return Ok(records),
                 Err(error) => failure = error,
             }
             self.servers.rotate_left(1);
@@ -112,12 +105,65 @@ impl NameServers {
     }
 }
 
-/// A referral to other servers has no records either, but denies nothing.
-fn is_denial(error: &NetError) -> bool {
-    let NetError::Dns(DnsError::NoRecordsFound(answer)) = error else {
-        return false;
+/// Asks one server, and returns the records of its answer.
+fn exchange(server: SocketAddr, query: &Query, limit: Duration) -> Result<Vec<RData>, NetError> {
+    let request = DnsRequest::from_query(query.clone(), DnsRequestOptions::default());
+    let bytes = request.to_vec()?;
+    let mut response = over_udp(server, &bytes, limit)?;
+    if response[2] & TRUNCATED != 0 {
+        response = over_tcp(server, &bytes, limit)?;
+    }
+    let response = Message::from_vec(&response)?;
+    let header = &response.metadata;
+    let code = header.response_code;
+    if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
+        return Err(DnsError::ResponseCode(code).into());
+    }
+    if header.message_type != MessageType::Response || response.queries != request.queries {
+        return Err("the response is for another question".into());
+    }
+    let may_deny = header.authoritative || header.recursion_available;
+    if code == ResponseCode::NoError && response.answers.is_empty() && !may_deny {
+        return Err("the server only refers to other servers".into());
+    }
+    Ok(response.answers.iter().map(|it| it.data.clone()).collect())
+}
+
+/// Returns the first datagram with the request's ID, which is longer than that ID.
+fn over_udp(server: SocketAddr, request: &[u8], limit: Duration) -> Result<Vec<u8>, NetError> {
+    let any = match server {
+        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
-    error.is_nx_domain() || answer.soa.is_some() || answer.ns.is_none()
+    let socket = UdpSocket::bind((any, 0))?;
+    // A connected socket receives only from the server, and reports a closed port at once.
+    socket.connect(server)?;
+    socket.send(request)?;
+    let deadline = Instant::now() + limit;
+    let mut buffer = vec![0; usize::from(u16::MAX)];
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        socket.set_read_timeout(Some(left))?;
+        match socket.recv(&mut buffer) {
+            Ok(len) if len > 2 && buffer[..2] == request[..2] => return Ok(buffer[..len].to_vec()),
+            Err(error) if !matches!(error.kind(), Interrupted | TimedOut | WouldBlock) => {
+                return Err(error.into());
+            }
+            _ => {}
+        }
+    }
+    Err(NetError::Timeout)
+}
+
+fn over_tcp(server: SocketAddr, request: &[u8], limit: Duration) -> Result<Vec<u8>, NetError> {
+    let mut stream = TcpStream::connect_timeout(&server, limit)?;
+    stream.set_read_timeout(Some(limit))?;
+    let len = u16::try_from(request.len()).expect("a question has one name of at most 255 bytes");
+    stream.write_all(&[&len.to_be_bytes()[..], request].concat())?;
+    let mut len = [0; 2];
+    stream.read_exact(&mut len)?;
+    let mut response = vec![0; usize::from(u16::from_be_bytes(len))];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 fn unavailable(cause: impl Display) -> LookupError {

@@ -44,12 +44,17 @@ pub(super) fn encode(records: &[(Query, Arc<Record>)]) -> String {
         let mut addresses: Vec<IpAddr> = record.addresses.iter().map(SocketAddr::ip).collect();
         addresses.sort();
         let addresses: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
-        let line = format!("{kind} {} {}\n", record.name, addresses.join(" "));
-        // A name comes from a certificate or a name server, and must not add fields or lines.
-        let is_word = record.name.bytes().all(|byte| byte.is_ascii_graphic());
         // `localhost` needs no name server, and alone would give most single nodes a file.
-        if is_word && record.name != "localhost" && text.len() + line.len() <= RECORDS_BYTES_MAX {
-            text.push_str(&line);
+        if record.names().any(|name| name == "localhost") {
+            continue;
+        }
+        for name in record.names() {
+            let line = format!("{kind} {name} {}\n", addresses.join(" "));
+            // A name comes from a certificate or a name server, and must not add fields or lines.
+            let is_word = name.bytes().all(|byte| byte.is_ascii_graphic());
+            if is_word && text.len() + line.len() <= RECORDS_BYTES_MAX {
+                text.push_str(&line);
+            }
         }
     }
     text
@@ -83,7 +88,19 @@ fn read(data: &Path) -> Option<Vec<(Query, Record)>> {
     let mut text = String::new();
     file.read_to_string(&mut text).ok()?;
     let (first, records) = text.split_once('\n')?;
-    (first == header(records)).then(|| records.lines().filter_map(decode_line).collect())
+    (first == header(records)).then(|| decode(records))
+}
+
+fn decode(text: &str) -> Vec<(Query, Record)> {
+    let mut records: Vec<(Query, Record)> = Vec::new();
+    for (query, record) in text.lines().filter_map(decode_line) {
+        match records.last_mut() {
+            // An address has a line for each of its names.
+            Some((last, names)) if *last == query => names.aliases.push(record.name),
+            _ => records.push((query, record)),
+        }
+    }
+    records
 }
 
 fn decode_line(line: &str) -> Option<(Query, Record)> {
@@ -141,6 +158,17 @@ mod tests {
                 assert_eq!(read(dir.path()), None, "{position}");
             }
         }
+    }
+
+    #[test]
+    fn all_names_of_an_address_are_saved() {
+        let (dir, address) = (directory(), [10, 0, 0, 2].into());
+        let record = Record::of_address(address, vec!["b.test".into(), "a.test".into()]);
+        let records = vec![(Query::Reverse(address), record.unwrap())];
+        save(dir.path(), records.clone()).unwrap();
+        let text = fs::read_to_string(path(dir.path())).unwrap();
+        assert!(text.ends_with("\nreverse a.test 10.0.0.2\nreverse b.test 10.0.0.2\n"));
+        assert_eq!(read(dir.path()), Some(records));
     }
 
     #[test]

@@ -80,6 +80,7 @@ mod overload;
 mod ownership;
 mod parse_errors;
 mod patroni;
+mod peer_addresses;
 mod plaintext;
 mod point_in_time;
 mod power;

@@ -12,6 +12,7 @@ use hstore_etcd_flags::{Invocation, Options, is_server_variable};
 use hstore_proto::etcdserverpb::Member;
 use hstore_term::{CommandError, ErrorCode, command_error};
 use hstore_tls::Security;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::dial::Dialer;
@@ -23,6 +24,16 @@ use crate::settings::Settings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A request to which etcd's peer port responds, and one for a member that already runs hstore.
+/// Each program closes the connection on the other's.
+const PEER_REQUESTS: [&[u8]; 2] = [
+    b"GET /version HTTP/1.0\r\n\r\n",
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0",
+];
+
+const REFUSAL_HINT: &str = "correct the certificate or the DNS records, and see that member's log; \
+                            etcd still works only because its connections are already open";
+
 const OWN_FLAGS_HINT: &str =
     "run this as etcd's user in its working directory, with all of its flags and variables";
 
@@ -31,6 +42,36 @@ pub(super) struct LocalMember {
     pub(super) options: Options,
     pub(super) settings: Settings,
     pub(super) security: Security,
+}
+
+/// The verdicts on this member's certificate for a new connection to a peer.
+#[derive(Default)]
+struct Admission {
+    /// Whether the peer admitted it, or `None` if it did not respond in time.
+    by_peer: Option<bool>,
+    /// The reason that hstore's check refuses it on this host. The peer's may differ, because it
+    /// can have another resolver, and see a translated address.
+    own_refusal: Option<String>,
+}
+
+impl Admission {
+    fn is_refused(&self) -> bool {
+        !self.by_peer.unwrap_or(self.own_refusal.is_none())
+    }
+
+    fn report(&self, url: &str, report: &mut Report) {
+        let reason = self.own_refusal.as_ref();
+        if self.is_refused() {
+            let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
+            let message = format!("{url} refuses this member's peer certificate{reason}");
+            report.fail("links", message, REFUSAL_HINT);
+        } else if let Some(reason) = reason {
+            let message = format!(
+                "{url} admits this member's peer certificate, but as seen from this host, {reason}"
+            );
+            report.warn("links", message);
+        }
+    }
 }
 
 /// Returns the member's options, or `None` if neither arguments nor variables describe one.
@@ -108,14 +149,20 @@ impl LocalMember {
         let voters = others.filter(|it| !it.is_learner);
         let urls = voters.clone().filter_map(|it| it.peer_ur_ls.first());
         let results = join_all(urls.clone().map(|url| self.dial_peer(url))).await;
-        if results.iter().all(Result::is_ok) {
+        let is_admitted =
+            |result: &io::Result<Admission>| result.as_ref().is_ok_and(|it| !it.is_refused());
+        if results.iter().all(is_admitted) {
             report.pass("links", "hstore reaches the peer port of every other voter");
         }
         for (url, result) in urls.zip(results) {
-            if let Err(error) = result {
-                let cause = describe_tls_error(&error).unwrap_or_else(|| error.to_string());
-                let hint = "check the firewall, the certificates and that member's first peer URL";
-                report.fail("links", format!("cannot connect to {url}: {cause}"), hint);
+            match result {
+                Ok(admission) => admission.report(url, report),
+                Err(error) => {
+                    let cause = describe_tls_error(&error).unwrap_or_else(|| error.to_string());
+                    let hint =
+                        "check the firewall, the certificates and that member's first peer URL";
+                    report.fail("links", format!("cannot connect to {url}: {cause}"), hint);
+                }
             }
         }
         let dialer = Dialer::of_member(self);
@@ -126,16 +173,38 @@ impl LocalMember {
         }
     }
 
-    async fn dial_peer(&self, url: &str) -> io::Result<()> {
+    async fn dial_peer(&self, url: &str) -> io::Result<Admission> {
         let address: Address = url.parse().map_err(io::Error::other)?;
         await_lookup(&[&address]).await;
-        let plain = tcp::connect(&address);
-        match self.security.peer_dialer(url)? {
-            Some(tls) => timeout(CONNECT_TIMEOUT, tls.connect(&address))
-                .await?
-                .map(drop),
-            None => timeout(CONNECT_TIMEOUT, plain).await?.map(drop),
+        let Some(tls) = self.security.peer_dialer(url)? else {
+            timeout(CONNECT_TIMEOUT, tcp::connect(&address)).await??;
+            return Ok(Admission::default());
+        };
+        let mut admission = Admission::default();
+        for request in PEER_REQUESTS {
+            let mut stream = timeout(CONNECT_TIMEOUT, tls.connect(&address)).await??;
+            let source = stream.get_ref().0.local_addr()?.ip();
+            // The peer checks the certificate after the handshake, and refuses it by closing.
+            let response = async {
+                stream.write_all(request).await?;
+                stream.flush().await?;
+                stream.read_u8().await
+            };
+            let (response, own_refusal) = tokio::join!(
+                timeout(CONNECT_TIMEOUT, response),
+                self.security.own_refusal(source)
+            );
+            admission.own_refusal = own_refusal;
+            admission.by_peer = match response {
+                Ok(Err(alert)) if describe_tls_error(&alert).is_some() => return Err(alert),
+                Ok(response) => Some(response.is_ok()),
+                Err(_elapsed) => None,
+            };
+            if admission.by_peer != Some(false) {
+                break;
+            }
         }
+        Ok(admission)
     }
 }
 
