@@ -100,6 +100,19 @@ impl RunningNode {
     }
 }
 
+/// The parts of a record that follow the node's membership.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// The client addresses of the other members.
+    pub peers: Vec<String>,
+    /// The node's own client addresses, if it lists them.
+    pub addresses: Vec<String>,
+    /// Whether the node may still be receiving its first copy of the data. Commands use such a node
+    /// only if there is no other.
+    pub is_joining: bool,
+}
+
 /// The contents of a record's file. Earlier releases read and write only `node`.
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -107,15 +120,8 @@ struct Record {
     node: RunningNode,
     #[serde(default)]
     boot_id: String,
-    /// The client addresses of the other members.
-    #[serde(default)]
-    peers: Vec<String>,
-    /// The node's own client addresses, if it lists them.
-    #[serde(default)]
-    addresses: Vec<String>,
-    /// Whether the node may still be receiving its first copy of the data.
-    #[serde(default)]
-    is_joining: bool,
+    #[serde(flatten)]
+    details: Details,
     /// The file's time, in seconds and nanoseconds.
     #[serde(skip)]
     modified: (i64, i64),
@@ -198,45 +204,31 @@ impl Registry {
         &self.dir
     }
 
-    /// Writes a node's record, replacing any previous one.
+    /// Writes a node's record, replacing any previous one except for its peers and addresses.
     pub fn publish(&self, node: &RunningNode) -> io::Result<()> {
-        self.publish_with(node, self.peers(node), Vec::new())
+        let details = self.record(node).map(|it| it.details).unwrap_or_default();
+        let details = Details {
+            is_joining: false,
+            ..details
+        };
+        self.publish_with(node, details)
     }
 
-    /// Like [`Registry::publish`], and replaces the node's peers and addresses.
-    #[doc(hidden)]
-    pub fn publish_with(
-        &self,
-        node: &RunningNode,
-        peers: Vec<String>,
-        addresses: Vec<String>,
-    ) -> io::Result<()> {
-        self.publish_record(Record {
-            node: node.clone(),
-            peers,
-            addresses,
-            ..Record::default()
-        })
-    }
-
-    /// Like [`Registry::publish`], for a node that commands should use only if there is no other.
-    #[doc(hidden)]
-    pub fn publish_joining(&self, node: &RunningNode) -> io::Result<()> {
-        self.publish_record(Record {
-            node: node.clone(),
-            is_joining: true,
-            ..Record::default()
-        })
-    }
-
-    /// Returns whether the node's latest record is from [`Registry::publish_joining`].
+    /// Returns the [`Details::is_joining`] of the node's latest record.
     #[doc(hidden)]
     pub fn is_joining(&self, node: &RunningNode) -> bool {
-        self.record(node).is_some_and(|it| it.is_joining)
+        self.record(node).is_some_and(|it| it.details.is_joining)
     }
 
-    fn publish_record(&self, mut record: Record) -> io::Result<()> {
-        record.boot_id = platform::boot_id();
+    /// Writes a node's record, replacing all of any previous one.
+    #[doc(hidden)]
+    pub fn publish_with(&self, node: &RunningNode, details: Details) -> io::Result<()> {
+        let record = Record {
+            node: node.clone(),
+            boot_id: platform::boot_id(),
+            details,
+            ..Record::default()
+        };
         // The home directory of a service's user can be the data directory.
         let mut durable = self
             .durable
@@ -250,13 +242,17 @@ impl Registry {
     /// Returns the client addresses of the other members, as `node` last knew them.
     #[doc(hidden)]
     pub fn peers(&self, node: &RunningNode) -> Vec<String> {
-        self.record(node).map(|it| it.peers).unwrap_or_default()
+        self.record(node)
+            .map(|it| it.details.peers)
+            .unwrap_or_default()
     }
 
     /// Returns the node's advertised client addresses that have the scheme of its main one.
     #[doc(hidden)]
     pub fn addresses(&self, node: &RunningNode) -> Vec<String> {
-        self.record(node).map(|it| it.addresses).unwrap_or_default()
+        self.record(node)
+            .map(|it| it.details.addresses)
+            .unwrap_or_default()
     }
 
     fn record(&self, node: &RunningNode) -> Option<Record> {
@@ -295,7 +291,12 @@ impl Registry {
         records.sort_by_cached_key(|record| {
             let node = &record.node;
             let cluster = (node.cluster_name.clone(), node.cluster_id.clone());
-            (cluster, record.is_joining, node.name.clone(), node.node_id)
+            (
+                cluster,
+                record.details.is_joining,
+                node.name.clone(),
+                node.node_id,
+            )
         });
         records.into_iter().map(|record| record.node).collect()
     }

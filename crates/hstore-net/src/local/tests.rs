@@ -131,9 +131,11 @@ fn earlier_releases_share_the_runtime_directory() {
 fn restart_keeps_the_recorded_peers() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let (registry, node) = (Registry::at(dir.path().join("run")), record("n1", 1));
-    registry
-        .publish_with(&node, vec!["b:1".to_owned()], Vec::new())
-        .expect("published");
+    let details = Details {
+        peers: vec!["b:1".to_owned()],
+        ..Details::default()
+    };
+    registry.publish_with(&node, details).expect("published");
     registry.publish(&node).expect("published");
     assert_eq!(registry.peers(&node), ["b:1"]);
 }
@@ -144,7 +146,11 @@ fn joining_node_comes_last_until_it_is_ready() {
     let registry = Registry::at(dir.path().join("registry"));
     let (joining, ready) = (record("a", 2), record("z", 1));
     registry.publish(&ready).expect("published");
-    registry.publish_joining(&joining).expect("published");
+    let details = Details {
+        is_joining: true,
+        ..Details::default()
+    };
+    registry.publish_with(&joining, details).expect("published");
     assert_eq!(registry.running(), [ready.clone(), joining.clone()]);
     registry.publish(&joining).expect("published");
     assert_eq!(registry.running(), [joining, ready]);

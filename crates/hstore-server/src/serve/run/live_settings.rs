@@ -4,7 +4,7 @@
 //! The original name stays in the `StartRecord`, so the original command line still starts the
 //! node.
 
-use hstore_client::local::{Registry, RunningNode};
+use hstore_client::local::{Details, Registry, RunningNode};
 use hstore_core::peer_url::{host_port, uses_tls};
 use hstore_telemetry::logging;
 
@@ -46,7 +46,12 @@ pub(super) async fn apply_changes(
         let peers: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
         if running.name != name || registered_peers.as_ref() != Some(&peers) {
             (running.name, registered_peers) = (name, Some(peers.clone()));
-            if let Err(error) = registry.publish_with(&running, peers, addresses.clone()) {
+            let details = Details {
+                peers,
+                addresses: addresses.clone(),
+                is_joining: false,
+            };
+            if let Err(error) = registry.publish_with(&running, details) {
                 tracing::debug!(%error, "failed to update the local registry");
             }
         }

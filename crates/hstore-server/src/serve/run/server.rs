@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hstore_client::local::{Registry, RunningNode, process_start};
+use hstore_client::local::{Details, Registry, RunningNode, process_start};
 use hstore_client::v1::ProbeResponse;
 use hstore_core::membership::Member;
 use hstore_node::{Identity, Node};
@@ -76,7 +76,13 @@ pub(crate) fn register(registry: &Registry, entry: &RunningNode, is_joining: boo
     };
     if !registry.running().iter().any(is_same) {
         let _repeated_when_ready = if is_joining {
-            registry.publish_joining(entry)
+            registry.publish_with(
+                entry,
+                Details {
+                    is_joining,
+                    ..Details::default()
+                },
+            )
         } else {
             registry.publish(entry)
         };
