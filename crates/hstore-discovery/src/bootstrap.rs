@@ -34,8 +34,7 @@
 //! could be about to join. `tests/it/simulation.rs` checks the rule, and that weaker ones fail.
 //!
 //! Machines that the seeds do not name are outside this guarantee, such as members added later or
-//! nodes missing from DNS. A node that expects one node and has at most one seed does not wait for
-//! that seed, which is taken to be the node itself.
+//! nodes missing from DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +77,7 @@ pub enum Decision {
 
 impl Agreement {
     /// Starts a bootstrap of `expect` nodes. An empty `cluster_name` joins a cluster of any name.
+    /// A node that expects 0 nodes only joins, and keeps the nodes whose seed it is from founding.
     pub fn new(own_incarnation: u64, expect: u32, cluster_name: String) -> Self {
         Self {
             incarnation: own_incarnation,
@@ -136,10 +136,11 @@ impl Agreement {
     fn may_found(&mut self, results: &[SeedResult], published: &[u64]) -> Result<(), String> {
         let (own, expect) = (self.incarnation, self.expect as usize);
         let silent = results.iter().filter(|result| result.responses.is_empty());
-        if let Some(seeds) = list(silent.map(|result| result.seed.as_str()))
-            && (expect != 1 || results.len() > 1)
-        {
+        if let Some(seeds) = list(silent.map(|result| result.seed.as_str())) {
             return Err(format!("no response from {seeds}"));
+        }
+        if expect == 0 {
+            return Err("no seed belongs to a cluster yet".to_owned());
         }
         let others = || responses(results).filter(|(_, node)| node.incarnation != own);
         others().try_for_each(|(seed, node)| self.check_settings(seed, node))?;

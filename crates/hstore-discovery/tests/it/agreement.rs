@@ -98,11 +98,23 @@ fn only_a_single_cluster_with_the_expected_name_is_joined() {
 }
 
 #[test]
-fn single_node_founds_at_once_unless_other_seeds_are_silent() {
+fn single_node_founds_at_once_unless_a_seed_is_silent() {
     let mut agreement = Agreement::new(1, 1, String::new());
     assert_eq!(agreement.round(&[]), Decision::Found);
-    assert_eq!(decide(1, 1, &[None]), Decision::Found);
-    assert!(matches!(decide(1, 1, &[None, None]), Decision::Wait(_)));
+    assert_eq!(decide(1, 1, &[Some(empty(1))]), Decision::Found);
+    assert!(matches!(decide(1, 1, &[None]), Decision::Wait(_)));
+}
+
+#[test]
+fn node_that_expects_no_nodes_only_joins() {
+    for seeds in [&[][..], &[None], &[Some(empty(1))], &[Some(empty(2))]] {
+        assert!(matches!(decide(1, 0, seeds), Decision::Wait(_)));
+    }
+    let seeds = [None, Some(member(7, "prod"))];
+    assert_eq!(
+        decide(1, 0, &seeds),
+        Decision::Join(vec![member(7, "prod")])
+    );
 }
 
 #[test]
