@@ -320,13 +320,6 @@ pub(crate) async fn clusters(
     }
 }
 
-/// Returns the clusters of all seeds. Fails if any seed rejects the user, since that seed could
-/// belong to any cluster.
-pub(crate) async fn seed_clusters(seeds: &[String]) -> Result<Vec<ClusterView>, CommandError> {
-    let (discovered, auth_error) = query_all(seeds.iter().map(String::as_str)).await;
-    auth_error.map_or(Ok(discovered), Err)
-}
-
 /// Returns the clusters of `hosts`, sorted by name, and the last auth error, if any.
 async fn query_all(hosts: impl Iterator<Item = &str>) -> (Vec<ClusterView>, Option<CommandError>) {
     let resolved = join_all(hosts.map(async |host| (resolve_host(host).await, host))).await;

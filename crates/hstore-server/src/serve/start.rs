@@ -29,6 +29,7 @@ use super::errors::{resource_error, start_error};
 use super::formation::monitor::Monitor;
 use super::gate::Cause;
 use super::gate::split::SplitDetector;
+use super::join::JoinHosts;
 use super::options::ServeOptions;
 use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
@@ -37,7 +38,8 @@ use super::run::background::detach_terminal;
 use super::run::control::Control;
 use super::run::founding;
 use super::run::listeners::Listeners;
-use super::run::server::{RunningServer, register, registry_entry};
+use super::run::registration::{self, register, registry_entry};
+use super::run::server::RunningServer;
 use super::supervisor::Supervisor;
 use super::{formation_record, initial_settings, member_marker, removal};
 use crate::ports::{self, Ports};
@@ -67,7 +69,7 @@ pub(super) async fn start(
     configure_process(options, &plan)?;
     let mut ports = bind(&plan, &preflight, registry)?;
     let directory = prepare_directory(&data, options)?;
-    let decision = decide(plan.facts(&directory, options.etcd.is_some()));
+    let decision = decide(plan.facts(&directory, options.etcd.as_ref()));
     let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
 
     let mut record = location.record.clone().unwrap_or_default();
@@ -174,11 +176,12 @@ pub(super) async fn start(
     };
     // A new member of a forming cluster refuses clients, and is listed as waiting until then.
     if !record.forming || !is_new && join.is_none() {
-        register(
-            registry,
-            &registry_entry(&member, &identity, &data, &settings, &security),
-            join.is_some(),
-        );
+        let entry = registry_entry(&member, &identity, &data, &settings, &security);
+        let mut known = registration::recorded_peers(registry, &entry);
+        known.extend(join.iter().flat_map(JoinHosts::clients).cloned());
+        let mut details = registration::details(&node, &entry, &settings, known);
+        details.is_joining = join.is_some();
+        register(registry, &entry, details);
     }
     let mut listeners = Listeners::start(
         context,
@@ -234,8 +237,8 @@ fn formation_plan(options: &ServeOptions) -> Result<Option<StartPlan>, CommandEr
     }
     let plan = StartPlan::for_etcd(&options.sources)?;
     let data = &plan.location.data;
-    let forms = match decide(plan.facts(&Directory::read(data)?, true)) {
-        Err(refusal @ (Refusal::Mixed | Refusal::StrayMarker)) => {
+    let forms = match decide(plan.facts(&Directory::read(data)?, options.etcd.as_ref())) {
+        Err(refusal @ (Refusal::Mixed | Refusal::StrayMarker | Refusal::SeedsWithEtcdFlags)) => {
             return Err(refusal.into_error(data));
         }
         decision => matches!(decision, Ok(Decision::Form(_))),

@@ -89,7 +89,7 @@ pub(crate) const KEYS: &[Key] = &[
     key("listen-metrics-urls", Kind::List, "URLS")
         .help("Listeners that serve only metrics and health checks, without authentication"),
     key("seeds", Kind::List, "HOSTS")
-        .help("Comma-separated nodes (HOST:PORT, or srv:NAME) used to discover the cluster"),
+        .help("Comma-separated nodes (HOST:PORT, or srv:NAME) whose cluster an empty node waits for and joins"),
     key("bootstrap-expect", Kind::Count, "N")
         .help("Create a cluster only once all N nodes in --seeds are empty and agree"),
     key("join-peers", Kind::Switch, "")

@@ -201,17 +201,11 @@ fn admin_commands_require_authentication() {
     // An unauthenticated caller cannot create a second cluster with the same name either.
     let again = "start --cluster guarded";
     manage("", again).failed(4, "conflict");
-    let elsewhere = || {
-        let mut command = world.command(server_binary(), again);
-        command.env("HSTORE_RUNTIME_DIR", world.path("elsewhere"));
-        command.args(["--seeds", &address]);
-        command
-    };
-    world.run(&mut elsewhere()).failed(6, "user_empty");
-    let authenticated = world.run(elsewhere().env("HSTORE_USER", "worker:secret"));
-    authenticated
-        .failed(4, "conflict")
-        .stderr_has("already running");
+    // With seeds it would join, which the cluster refuses too.
+    let mut elsewhere = world.command(server_binary(), again);
+    elsewhere.env("HSTORE_RUNTIME_DIR", world.path("elsewhere"));
+    let elsewhere = elsewhere.args(["--seeds", &address, "--data", "refused"]);
+    world.run(elsewhere).failed(6, "user_empty");
     // With `--user`, the password comes from a file or the environment, never from an argument.
     world.file("secret", b"toor\n");
     let as_root = "--user root --password-file secret";

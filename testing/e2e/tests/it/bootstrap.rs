@@ -197,8 +197,9 @@ fn waiting_nodes_are_listed_and_can_be_stopped() {
 fn two_clusters_among_the_same_seeds_are_reported() {
     let world = World::new();
     let flags = format!("--seeds {}", seeds(&world));
-    // Each node starts while the other is down, so each founds a cluster.
-    world.start("n1", &flags).stop();
+    // Each node founds a cluster, and gets the seeds only afterward.
+    world.start("n1", "").stop();
+    world.start("n2", "").stop();
     let mut second = world.start("n2", &flags);
     let mut first = world.start("n1", &flags);
     let ids = [&first, &second].map(|node| node.record().cluster_id.clone());

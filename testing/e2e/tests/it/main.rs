@@ -98,6 +98,7 @@ mod required_auth;
 mod restore;
 mod restored_clients;
 mod scripted_start;
+mod seeds;
 mod selective_recovery;
 mod self_repair;
 mod settings;

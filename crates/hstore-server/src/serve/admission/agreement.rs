@@ -1,5 +1,5 @@
-//! `--bootstrap-expect`: an empty node waits until it either founds the cluster or joins it. The
-//! rules and their safety argument are in [`hstore_discovery::bootstrap`].
+//! An empty node waits until it joins the cluster of its seeds or, with `--bootstrap-expect`, founds
+//! it. The rules and their safety argument are in [`hstore_discovery::bootstrap`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,9 +20,10 @@ use tokio::sync::watch;
 
 use crate::ports::{Ports, Purpose, default_port_owner};
 use crate::reach::discover::ClusterView;
+use crate::serve::decision::HOW_TO_FOUND;
 use crate::serve::join::enroll::NodeCredentials;
 use crate::serve::progress::Progress;
-use crate::serve::run::server::register_waiting;
+use crate::serve::run::registration::register_waiting;
 use crate::serve::waiting::WaitingListeners;
 use crate::serve::waiting::rounds::Rounds;
 use crate::settings::Settings;
@@ -79,7 +80,9 @@ impl Waiter<'_> {
                 }
                 Decision::Join(members) => {
                     listeners.shutdown().await;
-                    let is_forming = members.iter().all(|member| member.forming);
+                    // A node that expects no size joins as `join` does.
+                    let is_forming =
+                        own.bootstrap_expect > 0 && members.iter().all(|member| member.forming);
                     match credentials.enter(&members).await {
                         Ok(view) => {
                             return Ok(outcome(&own, &results, peers, Some(view), is_forming));
@@ -93,7 +96,7 @@ impl Waiter<'_> {
                 Decision::Wait(reason) => self
                     .explain_port(&own, &results)
                     .or(rejection)
-                    .unwrap_or(reason),
+                    .unwrap_or_else(|| with_advice(reason, own.bootstrap_expect)),
                 Decision::Conflict(reason) => reason,
             };
             let delay = (rounds.elapsed() / 10).clamp(ROUND_DELAY_MIN, ROUND_DELAY_MAX);
@@ -111,6 +114,7 @@ impl Waiter<'_> {
         };
         let mut responses = results.iter().flat_map(|result| &result.responses);
         if port == CLIENT_PORT
+            || own.bootstrap_expect == 0
             || self.settings.listen.iter().any(|on| on.port.is_some())
             || !results.iter().any(is_default)
             || responses.any(|node| node.incarnation == own.incarnation)
@@ -159,7 +163,16 @@ impl Waiter<'_> {
                 responses.push((candidate, result.ok().or(fallback)));
             }
             responses.sort_by_key(|(candidate, _)| candidate.address);
-            results.extend(SeedResult::per_address(seed, &responses));
+            // A node's own name may enter DNS only later, or lead to it only from outside.
+            if [&own.client_address, &own.peer_address].contains(&seed)
+                && responses.len() < 2
+                && responses.iter().all(|(_, response)| response.is_none())
+            {
+                let (seed, responses) = (seed.clone(), vec![own.clone()]);
+                results.push(SeedResult { seed, responses });
+            } else {
+                results.extend(SeedResult::per_address(seed, &responses));
+            }
         }
         (results, rejection)
     }
@@ -173,6 +186,17 @@ impl Waiter<'_> {
         let api = WaitingApi::new(self.security.clone(), published.subscribe());
         let is_wanted = |purpose: &Purpose| matches!(purpose, Purpose::Metrics { .. }) == metrics;
         WaitingListeners::start(&api, self.ports, self.settings, self.data, is_wanted)
+    }
+}
+
+/// Adds how to found a cluster, where the user may have expected that to happen at once.
+fn with_advice(reason: String, expect: u32) -> String {
+    match expect {
+        0 => {
+            format!("{reason}; this node is empty and will join its seeds' cluster; {HOW_TO_FOUND}")
+        }
+        1 => format!("{reason}; to found a new cluster regardless, start this node without seeds"),
+        _ => reason,
     }
 }
 

@@ -198,7 +198,7 @@ impl Admission<'_> {
     /// Returns the cluster to join, or `None` if the nodes agreed that this one founds it.
     async fn wait(
         &self,
-        expect: u32,
+        expect: Option<u32>,
         own: &Identity,
         record: &mut StartRecord,
     ) -> Result<Option<ClusterView>, CommandError> {
@@ -215,7 +215,7 @@ impl Admission<'_> {
             name: record.name.clone(),
             peer_address: self.ports.peer.advertised.clone(),
             client_address: self.ports.client.advertised.clone(),
-            bootstrap_expect: expect,
+            bootstrap_expect: expect.unwrap_or(0),
             ..ProbeResponse::default()
         };
         let outcome = waiter.wait(own).await?;

@@ -5,6 +5,7 @@
 //! Invariants:
 //! - A node that belongs to a cluster never founds, waits for or joins another one.
 //! - A node that has a cluster to join never founds one, and neither does a replica.
+//! - A node that has seeds founds a cluster only by agreement with them. A silent seed may have one.
 //! - A node that has waited or tried to join may be known to other nodes, so it founds a cluster
 //!   only by agreement with them.
 
@@ -21,6 +22,10 @@ use super::directory::Directory;
 use super::errors::start_error;
 use crate::reach::discover::ClusterView;
 
+/// The advice for an empty node that has seeds, but no `--bootstrap-expect`.
+pub(super) const HOW_TO_FOUND: &str = "to found a new cluster, start all N seeds with \
+    --bootstrap-expect N, or this node with --bootstrap-expect 1 and no seeds";
+
 /// The observations that determine how a node starts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts<'a> {
@@ -35,6 +40,8 @@ pub(super) struct Facts<'a> {
     pub(super) host_cluster: Option<&'a ClusterView>,
     /// The value of `--bootstrap-expect`.
     pub(super) bootstrap_expect: Option<u32>,
+    /// Whether there are seeds other than the members of etcd's `--initial-cluster`.
+    pub(super) has_seeds: bool,
     /// Whether the start record has the hosts of an interrupted join.
     pub(super) has_join_hosts: bool,
 }
@@ -51,9 +58,9 @@ pub(super) enum Decision<'a> {
     Join(Join<'a>),
     /// Elects a founder with the members of etcd's command line, and founds or joins that cluster.
     Form(&'a Directory),
-    /// Waits until `expect` nodes agree on a founder, and then founds or joins that cluster.
+    /// Waits until a seed has a cluster to join, or until `expect` empty nodes agree on a founder.
     Wait {
-        expect: u32,
+        expect: Option<u32>,
         unassigned: Option<&'a Identity>,
     },
 }
@@ -93,6 +100,8 @@ pub(super) enum Refusal<'a> {
     NoCluster,
     /// Only etcd's command line tells how to continue with the directory.
     NeedsEtcdFlags,
+    /// etcd's command line would found a cluster without asking the seeds.
+    SeedsWithEtcdFlags,
     /// A replica would take part in creating a cluster.
     ReplicaWouldVote,
     /// A member runs a release that would promote a replica.
@@ -129,6 +138,9 @@ fn for_directory(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
         Directory::Mixed => Err(Refusal::Mixed),
         Directory::StrayMarker => Err(Refusal::StrayMarker),
         Directory::Member(own) => with_cluster(facts, own),
+        Directory::Empty(_) if facts.has_etcd_flags && facts.has_seeds => {
+            Err(Refusal::SeedsWithEtcdFlags)
+        }
         directory if facts.has_etcd_flags => Ok(Decision::Form(directory)),
         Directory::Reset => Err(Refusal::Reset),
         Directory::Restored(own) => with_cluster(facts, own),
@@ -146,9 +158,11 @@ fn without_cluster<'a>(
             cluster,
             unassigned,
         })),
-        (None, Some(expect), _) => Ok(Decision::Wait { expect, unassigned }),
-        (None, None, None) => Ok(Decision::Found),
-        (None, None, Some(_)) => Err(Refusal::NoCluster),
+        (None, expect, _) if expect.is_some() || facts.has_seeds => {
+            Ok(Decision::Wait { expect, unassigned })
+        }
+        (None, _, None) => Ok(Decision::Found),
+        (None, _, Some(_)) => Err(Refusal::NoCluster),
     }
 }
 
@@ -185,6 +199,13 @@ impl Refusal<'_> {
                     "{dir} belongs to a member that has yet to join its cluster"
                 )
                 .hint("start hstore-server with etcd's command line");
+            }
+            Refusal::SeedsWithEtcdFlags => {
+                return command_error!(
+                    InvalidConfig,
+                    "{dir} is empty, and etcd's command line would found a cluster without the seeds"
+                )
+                .hint("list all members in --initial-cluster, or unset HSTORE_SEEDS");
             }
             Refusal::ReplicaWouldVote => {
                 return command_error!(InvalidConfig, "a replica can only join a running cluster").hint(
@@ -227,7 +248,12 @@ impl Refusal<'_> {
             }
             Refusal::OtherName { own, wanted } => (own, wanted.to_owned()),
             Refusal::OtherCluster { own, other } => (own, other.summary()),
-            Refusal::NoCluster => return start_error(&StartError::NoCluster, data),
+            Refusal::NoCluster => {
+                return start_error(&StartError::NoCluster, data).hint(
+                    "it has waited for other nodes or tried to join them; start it with their \
+                     --seeds, or found a new cluster with --bootstrap-expect 1",
+                );
+            }
         };
         command_error!(
             ClusterMismatch,

@@ -7,7 +7,7 @@ use hstore_core::id::{ClusterId, Incarnation, LogIndex, NodeId};
 use super::*;
 
 /// The values of each fact, in the order of the columns of `TABLE`.
-const VALUES: [&[&str]; 7] = [
+const VALUES: [&[&str]; 8] = [
     &[
         "none", "drawn", "founding", "joining", "member", "restored", "etcd", "leaving", "lost",
         "mixed", "reset", "stray",
@@ -18,37 +18,42 @@ const VALUES: [&[&str]; 7] = [
     &["no", "yes"],
     &["no", "yes"],
     &["no", "yes"],
+    &["no", "yes"],
 ];
 
 /// A cell lists the values that it matches, or is `*` for all. Exactly one row matches each case.
 const TABLE: &str = "
-    directory               --cluster    join      host     expect hosts etcd decision
-    none                    *            none      *        no     *     no   found
-    drawn                   *            none      *        no     *     no   refuse: no cluster
-    none                    *            none      *        yes    *     no   wait for 3
-    drawn                   *            none      *        yes    *     no   wait for 3 as before
-    none                    *            own,other *        *      *     no   join
-    drawn                   *            own,other *        *      *     no   join as before
-    founding,joining,member other        *         *        *      *     *    refuse: other name
-    restored                other        *         *        *      *     no   refuse: other name
-    founding,joining,member none,name,id other     *        *      *     *    refuse: other cluster
-    restored                none,name,id other     *        *      *     no   refuse: other cluster
-    founding,joining,member none,name,id none      other    *      *     *    refuse: other cluster
-    restored                none,name,id none      other    *      *     no   refuse: other cluster
-    founding,joining,member none,name,id own       *        *      *     *    continue join
-    restored                none,name,id own       *        *      *     no   continue join
-    joining                 none,name,id none      none,own *      yes   *    join recorded hosts
-    joining                 none,name,id none      none,own *      no    *    resume
-    founding,member         none,name,id none      none,own *      *     *    resume
-    restored                none,name,id none      none,own *      *     no   resume
-    none,drawn,restored     *            *         *        *      *     yes  form
-    etcd,leaving            *            *         *        *      *     yes  form
-    etcd,leaving            *            *         *        *      *     no   refuse: flags
-    lost                    *            *         *        *      *     *    refuse: lost
-    mixed                   *            *         *        *      *     *    refuse: mixed
-    reset                   *            *         *        *      *     yes  form
-    reset                   *            *         *        *      *     no   refuse: reset
-    stray                   *            *         *        *      *     *    refuse: stray";
+    directory               --cluster    join      host     expect hosts etcd seeds decision
+    none                    *            none      *        no     *     no   no    found
+    none                    *            none      *        no     *     no   yes   wait for a cluster
+    drawn                   *            none      *        no     *     no   no    refuse: no cluster
+    drawn                   *            none      *        no     *     no   yes   wait for a cluster as before
+    none                    *            none      *        yes    *     no   *     wait for 3
+    drawn                   *            none      *        yes    *     no   *     wait for 3 as before
+    none                    *            own,other *        *      *     no   *     join
+    drawn                   *            own,other *        *      *     no   *     join as before
+    founding,joining,member other        *         *        *      *     *    *     refuse: other name
+    restored                other        *         *        *      *     no   *     refuse: other name
+    founding,joining,member none,name,id other     *        *      *     *    *     refuse: other cluster
+    restored                none,name,id other     *        *      *     no   *     refuse: other cluster
+    founding,joining,member none,name,id none      other    *      *     *    *     refuse: other cluster
+    restored                none,name,id none      other    *      *     no   *     refuse: other cluster
+    founding,joining,member none,name,id own       *        *      *     *    *     continue join
+    restored                none,name,id own       *        *      *     no   *     continue join
+    joining                 none,name,id none      none,own *      yes   *    *     join recorded hosts
+    joining                 none,name,id none      none,own *      no    *    *     resume
+    founding,member         none,name,id none      none,own *      *     *    *     resume
+    restored                none,name,id none      none,own *      *     no   *     resume
+    none,drawn              *            *         *        *      *     yes  no    form
+    none,drawn              *            *         *        *      *     yes  yes   refuse: seeds
+    restored                *            *         *        *      *     yes  *     form
+    etcd,leaving            *            *         *        *      *     yes  *     form
+    etcd,leaving            *            *         *        *      *     no   *     refuse: flags
+    lost                    *            *         *        *      *     *    *     refuse: lost
+    mixed                   *            *         *        *      *     *    *     refuse: mixed
+    reset                   *            *         *        *      *     yes  *     form
+    reset                   *            *         *        *      *     no   *     refuse: reset
+    stray                   *            *         *        *      *     *    *     refuse: stray";
 
 const OWN: ClusterId = ClusterId(0xc1);
 const OTHER: ClusterId = ClusterId(0xc2);
@@ -112,6 +117,7 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         join_cluster: join.as_ref(),
         host_cluster: host.as_ref(),
         bootstrap_expect: (case[4] == "yes").then_some(3),
+        has_seeds: case[7] == "yes",
         has_join_hosts: case[5] == "yes",
     };
     let reuse = |unassigned: Option<&Identity>| unassigned.map_or("", |_| " as before");
@@ -122,10 +128,12 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         Ok(Decision::Join(Join::Continue { .. })) => "continue join".to_owned(),
         Ok(Decision::Join(Join::Recorded(_))) => "join recorded hosts".to_owned(),
         Ok(Decision::Wait { expect, unassigned }) => {
+            let expect = expect.map_or("a cluster".to_owned(), |count| count.to_string());
             format!("wait for {expect}{}", reuse(unassigned))
         }
         Ok(Decision::Form(_)) => "form".to_owned(),
         Err(Refusal::NeedsEtcdFlags) => "refuse: flags".to_owned(),
+        Err(Refusal::SeedsWithEtcdFlags) => "refuse: seeds".to_owned(),
         Err(Refusal::LostIdentity) => "refuse: lost".to_owned(),
         Err(Refusal::ReplicaWouldVote | Refusal::ReplicaUnsupported) => {
             "refuse: replica".to_owned()
@@ -194,7 +202,7 @@ fn refusal_names_the_cause_and_the_remedy() {
             Refusal::NoCluster,
             ErrorCode::DataUnusable,
             "/data: the data directory does not belong to a cluster yet",
-            "an empty data directory",
+            "--bootstrap-expect 1",
         ),
     ] {
         let error = refusal.into_error(Path::new("/data"));

@@ -38,6 +38,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct JoinHosts {
     hosts: Vec<String>,
     next: usize,
+    /// The client addresses of the members, if the cluster has responded since this start.
+    clients: Vec<String>,
     cluster: ClusterId,
     /// Set if the hosts are peer addresses, which are contacted with this node's certificate.
     peers: Option<Security>,
@@ -70,6 +72,7 @@ impl JoinHosts {
         JoinHosts {
             hosts,
             next: 0,
+            clients: view.members().map(|it| it.client_address.clone()).collect(),
             cluster: ClusterId(view.description.cluster_id),
             peers,
             login: RootLogin::new(settings, security),
@@ -88,6 +91,7 @@ impl JoinHosts {
             hosts: record.joining.clone().filter(|hosts| !hosts.is_empty())?,
             cluster,
             next: 0,
+            clients: Vec::new(),
             peers: record.joining_peers.then(|| security.clone()),
             login: RootLogin::new(settings, security),
             is_refused: false,
@@ -99,7 +103,12 @@ impl JoinHosts {
         let others = self.hosts.split_off(1).into_iter();
         self.hosts
             .extend(others.filter(|host| own.iter().all(|own| *own != host_port(host))));
+        self.clients.retain(|client| !own.contains(&client));
         self
+    }
+
+    pub(crate) fn clients(&self) -> &[String] {
+        &self.clients
     }
 
     pub(crate) fn all(&self) -> &[String] {
@@ -398,6 +407,7 @@ mod tests {
             cluster: ClusterId(1),
             hosts,
             next: 0,
+            clients: Vec::new(),
             peers: None,
             login: None,
             is_refused: false,

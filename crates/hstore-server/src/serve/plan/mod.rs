@@ -30,7 +30,7 @@ use super::decision::Facts;
 use super::directory::Directory;
 use super::join;
 use super::join::enroll::NodeCredentials;
-use super::options::JoinOptions;
+use super::options::{EtcdStart, JoinOptions};
 use super::progress::Progress;
 use super::security;
 use super::security::certificates;
@@ -80,17 +80,23 @@ impl StartPlan {
     }
 
     /// Returns the facts for the startup decision.
-    pub(super) fn facts<'a>(&'a self, directory: &'a Directory, has_etcd_flags: bool) -> Facts<'a> {
+    pub(super) fn facts<'a>(
+        &'a self,
+        directory: &'a Directory,
+        etcd: Option<&EtcdStart>,
+    ) -> Facts<'a> {
         let record = self.location.record.as_ref();
         let join_hosts = record.and_then(|record| record.joining.as_ref());
         Facts {
             directory,
-            has_etcd_flags,
+            has_etcd_flags: etcd.is_some(),
             is_replica: self.settings.is_replica,
             wanted_cluster: self.settings.cluster.as_deref(),
             join_cluster: self.join.as_ref(),
             host_cluster: self.host_cluster.as_ref(),
             bootstrap_expect: self.settings.bootstrap_expect,
+            has_seeds: !self.settings.seeds.is_empty()
+                && etcd.is_none_or(|etcd| etcd.members.len() < 2),
             has_join_hosts: join_hosts.is_some_and(|hosts| !hosts.is_empty()),
         }
     }
@@ -335,15 +341,12 @@ impl Planner<'_> {
         settings: Settings,
         location: NodeLocation,
     ) -> Result<StartPlan, CommandError> {
-        if settings.bootstrap_expect.is_some() {
+        if settings.bootstrap_expect.is_some() || !settings.seeds.is_empty() {
             // The node decides later, together with its seeds.
         } else if let Some(name) = &settings.cluster {
-            self.check_name(name, &settings.seeds).await?;
-        } else {
-            let running = match settings.data {
-                None => discover::clusters(self.registry, &settings.seeds).await?,
-                Some(_) => discover::seed_clusters(&settings.seeds).await?,
-            };
+            self.check_name(name)?;
+        } else if settings.data.is_none() {
+            let running = discover::clusters(self.registry, &[]).await?;
             if !running.is_empty() {
                 self.confirm_bootstrap(&running)?;
             }
@@ -359,25 +362,17 @@ impl Planner<'_> {
         })
     }
 
-    /// Rejects a name that a local cluster or a seed's cluster already has, since the two would be
-    /// confused. Local nodes are checked in the registry. A seed that denies access is an error,
-    /// because it may belong to that cluster.
-    async fn check_name(&self, name: &str, seeds: &[String]) -> Result<(), CommandError> {
+    /// Rejects a name that a local cluster already has, since the two would be confused.
+    fn check_name(&self, name: &str) -> Result<(), CommandError> {
         let mut local = self.registry.running().into_iter();
-        let local = local.find(|node| node.cluster_name == name || node.cluster_id == name);
-        let existing = if let Some(node) = local {
-            format!("{} ({})", node.cluster_name, node.name)
-        } else {
-            let discovered = discover::seed_clusters(seeds).await?;
-            match discovered
-                .iter()
-                .find(|discovered| discovered.matches(name))
-            {
-                Some(discovered) => discovered.summary(),
-                None => return Ok(()),
-            }
+        let Some(node) = local.find(|node| node.cluster_name == name || node.cluster_id == name)
+        else {
+            return Ok(());
         };
-        let message = format!("cluster {existing} is already running");
+        let message = format!(
+            "cluster {} ({}) is already running",
+            node.cluster_name, node.name
+        );
         let hint = "hstore-server join --cluster NAME   adds a node to it";
         Err(CommandError::new(ErrorCode::Conflict, message).hint(hint))
     }

@@ -8,7 +8,7 @@ use hstore_tls::Security;
 use super::{StartPlan, with_fresh_start};
 use crate::ports::ListenHosts;
 use crate::route;
-use crate::serve::decision::{Decision, decide};
+use crate::serve::decision::{Decision, HOW_TO_FOUND, decide};
 use crate::serve::directory::Directory;
 use crate::serve::{open_files, security};
 use crate::settings::Sources;
@@ -36,7 +36,7 @@ impl Preflight {
         hstore_runtime::peer::restore_addresses(&plan.location.data);
         // Damage is reported once the directory is locked.
         let directory = Directory::read(&plan.location.data).unwrap_or(Directory::Empty(None));
-        let decision = decide(plan.facts(&directory, false));
+        let decision = decide(plan.facts(&directory, None));
         let is_waiting = matches!(decision, Ok(Decision::Wait { .. }));
         let stage = match &directory {
             Directory::Member(own) | Directory::Restored(own) => own.stage,
@@ -55,8 +55,9 @@ impl Preflight {
             .find(|host| !route::is_loopback(host) && (may_listen || !route::is_local(host)));
         let route_to = neighbor.or(recorded.and_then(|record| record.route_to.as_ref()));
         let hosts = ListenHosts::resolve(settings, route_to.map(String::as_str))?;
-        // Nodes that start together have nothing but the secret by which to trust each other.
-        let needs_secret = is_waiting && settings.bootstrap_expect > Some(1);
+        // A node that waits for others has nothing but the secret by which to trust them.
+        let needs_secret = is_waiting && settings.bootstrap_expect != Some(1);
+        let only_joins = is_waiting && settings.bootstrap_expect.is_none() && !settings.join_peers;
         // A restored or imported node is the only member of a cluster that has never run.
         let is_restored = recorded.is_some_and(|record| record.client_address.is_empty());
         let creates_ca = plan.join.is_none()
@@ -66,7 +67,12 @@ impl Preflight {
         let is_implied = recorded.is_some() && settings.data.is_none() && settings.name.is_none();
         security::check(settings, &hosts, security, creates_ca).map_err(|error| {
             let error = plan.layer.explain(error);
-            if is_implied {
+            if only_joins {
+                let hint = error.hint_text().unwrap_or_default();
+                let hint =
+                    format!("an empty node with seeds joins their cluster; {HOW_TO_FOUND}\n{hint}");
+                error.hint(hint)
+            } else if is_implied {
                 with_fresh_start(error)
             } else {
                 error

@@ -15,7 +15,8 @@ use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Trust};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::server::{RunningServer, register};
+use super::registration::register;
+use super::server::RunningServer;
 use crate::serve::gate::Cause;
 use crate::serve::join::RETRY_DELAY;
 use crate::serve::progress::Progress;
@@ -79,7 +80,8 @@ pub(crate) async fn wait_for_members(
         rounds.next(Some(reason), Duration::ZERO).await;
     }
     resume_leases(&server.node, &server.data, &server.settings);
-    register(registry, &server.registry_entry(), false);
+    let entry = server.registry_entry();
+    register(registry, &entry, server.registry_details(registry, &entry));
     server.listeners.gate.set(Cause::Forming, false);
 }
 

@@ -4,8 +4,7 @@
 //! The original name stays in the `StartRecord`, so the original command line still starts the
 //! node.
 
-use hstore_client::local::{Details, Registry, RunningNode};
-use hstore_core::peer_url::{host_port, uses_tls};
+use hstore_client::local::{Registry, RunningNode};
 use hstore_telemetry::logging;
 
 use super::server::RunningServer;
@@ -18,15 +17,7 @@ pub(super) async fn apply_changes(
 ) {
     let mut settings = server.node.subscribe_settings();
     let mut record = server.record.clone();
-    let urls = &server.settings.urls.advertised.client;
-    let main = urls
-        .iter()
-        .find(|url| host_port(url) == running.client_address);
-    let alike = urls
-        .iter()
-        .filter(|url| main.is_some_and(|main| uses_tls(main) == uses_tls(url)));
-    let addresses: Vec<String> = alike.map(|url| host_port(url).to_owned()).collect();
-    let (mut state, mut registered_peers) = (server.node.leader_state(), None);
+    let (mut state, mut registered) = (server.node.leader_state(), None);
     loop {
         settings.borrow_and_update();
         let effective = server.node.effective();
@@ -40,17 +31,9 @@ pub(super) async fn apply_changes(
             }
         }
         let members = state.borrow().membership.members.clone();
-        let others = members
-            .iter()
-            .filter(|(id, _)| **id != server.identity.node);
-        let peers: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
-        if running.name != name || registered_peers.as_ref() != Some(&peers) {
-            (running.name, registered_peers) = (name, Some(peers.clone()));
-            let details = Details {
-                peers,
-                addresses: addresses.clone(),
-                is_joining: false,
-            };
+        let details = server.registry_details(registry, &running);
+        if running.name != name || registered.as_ref() != Some(&details) {
+            (running.name, registered) = (name, Some(details.clone()));
             if let Err(error) = registry.publish_with(&running, details) {
                 tracing::debug!(%error, "failed to update the local registry");
             }

@@ -8,6 +8,7 @@ mod live_settings;
 mod local_nodes;
 mod peer_url;
 mod ready;
+pub(super) mod registration;
 mod seeds;
 pub(super) mod server;
 pub(super) mod shutdown;

@@ -110,7 +110,8 @@ pub(super) async fn become_ready(
         write_record(server);
     }
     let running = server.registry_entry();
-    if let Err(error) = registry.publish(&running) {
+    let details = server.registry_details(registry, &running);
+    if let Err(error) = registry.publish_with(&running, details) {
         let dir = registry.dir().display();
         tracing::warn!(%error, folder = %dir, "failed to register the node for local discovery");
     }

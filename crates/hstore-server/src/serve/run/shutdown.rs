@@ -128,12 +128,7 @@ pub(crate) async fn wait(
         StopCause::ShellExited => (ShutdownMode::Stop, Ok(())),
         StopCause::NotReady(err) => (ShutdownMode::StopNow, Err(err)),
         StopCause::Failed(reason) => match server.node.halted() {
-            Some(Halt::Rebuilding) => (ShutdownMode::Restart, Ok(())),
-            Some(Halt::Replaced(_)) => {
-                // The registry entry has the old node ID.
-                let _may_be_absent = registry.withdraw(&server.registry_entry());
-                (ShutdownMode::Restart, Ok(()))
-            }
+            Some(Halt::Rebuilding | Halt::Replaced(_)) => (ShutdownMode::Restart, Ok(())),
             Some(halt) => (
                 ShutdownMode::StopNow,
                 Err(halt_error(&server.member.name, &halt)),
@@ -184,7 +179,7 @@ async fn stand_by(
     let (mut standby, mut entry) = (Standby::new(&server), server.registry_entry());
     entry.name = server.node.effective().name.to_string();
     // A new node that was still waiting for its cluster to form has not registered yet.
-    let _only_a_hint = registry.publish(&entry);
+    let _only_a_hint = registry.publish_with(&entry, server.registry_details(registry, &entry));
     let identity = server.identity.clone();
     let stopped = shut_down(server, ShutdownMode::Standby).await;
     standby.listen()?;
