@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hstore_storage::disk::Disk;
+use hstore_storage::disk::{Disk, OpenMode};
 use hstore_storage::wal::Wal;
 use tokio::time::{Instant, sleep};
 
@@ -87,8 +87,19 @@ async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
         stem.and_then(|stem| stem.parse().ok())
             .is_some_and(|sequence: u64| sequence < first)
     };
-    let is_gone =
-        move |disk: &dyn Disk, dir: &Path| Ok(!disk.list(&dir.join("wal"))?.iter().any(is_old));
+    let is_gone = move |disk: &dyn Disk, dir: &Path| {
+        let dir = dir.join("wal");
+        // A recycled spare leaves an empty file behind.
+        let is_empty = |name: &String| {
+            let file = disk.open(&dir.join(name), OpenMode::Read);
+            file.is_ok_and(|file| file.is_empty().unwrap_or(false))
+        };
+        Ok(disk
+            .list(&dir)?
+            .into_iter()
+            .filter(is_old)
+            .all(|name| is_empty(&name)))
+    };
     wait_until(WAIT_MAX, Obstacle::LogInUse, || inspect(context, is_gone)).await
 }
 

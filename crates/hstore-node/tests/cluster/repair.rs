@@ -85,7 +85,12 @@ impl Host {
         let dir = Path::new(DATA).join(dir);
         let mut names = self.disk.list(&dir).unwrap_or_default();
         names.retain(|name| name.starts_with(char::is_numeric) && !name.contains("newest"));
-        names.iter().map(|name| dir.join(name)).collect()
+        let is_empty_spare = |path: &PathBuf| {
+            let is_empty = || self.disk.open(path, OpenMode::Read)?.is_empty();
+            path.extension().is_some_and(|it| it == "spare") && is_empty().unwrap()
+        };
+        let paths = names.iter().map(|name| dir.join(name));
+        paths.filter(|path| !is_empty_spare(path)).collect()
     }
 
     pub(super) fn bytes(&self, dir: &str) -> u64 {
