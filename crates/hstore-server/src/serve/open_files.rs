@@ -48,5 +48,11 @@ pub(crate) fn connection_threads() -> usize {
 }
 
 fn count_files(dir: &Path) -> u64 {
-    fs::read_dir(dir).map_or(0, |entries| entries.count() as u64)
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    // The WAL has dozens of these, and keeps none of them open.
+    let is_closed = |path: &Path| {
+        path.extension()
+            .is_some_and(|it| it == "newest" || it == "spare")
+    };
+    entries.filter(|entry| !is_closed(&entry.path())).count() as u64
 }

@@ -24,6 +24,7 @@ use super::{
     WalError,
     file_names::{segment_name, spare_name},
     index::Location,
+    leftovers,
     record::{HEADER_BYTES, Header, RecordKind, encode, record_bytes},
     segment_head::{PREAMBLE_BYTES, SegmentHead, encode_preamble},
     tag::SegmentTag,
@@ -106,6 +107,7 @@ impl ActiveSegment {
             let spare = dir.join(spare_name(spare));
             disk.rename(&spare, &path)
                 .map_err(|error| io_error("rename a spare segment to", error))?;
+            leftovers::keep_name(disk, &spare)?;
             let file = disk
                 .open(&path, OpenMode::Write)
                 .map_err(|error| io_error("open", error))?;

@@ -1,7 +1,8 @@
 //! File names in the WAL directory.
 
 const SEGMENT_SUFFIX: &str = ".wal";
-/// A purged segment that is kept, under its old number, to reuse its written blocks.
+/// A purged segment that is kept, under its old number, to reuse its written blocks. Once it
+/// is reused, an empty file keeps the name for a while.
 const SPARE_SUFFIX: &str = ".spare";
 const MARKER_SUFFIX: &str = ".newest";
 /// Sequence numbers are zero-padded to this width, so that names sort numerically.

@@ -1,28 +1,29 @@
-//! The empty file whose name records the newest segment. Without it, a log that has lost that
-//! segment would look like one that ends earlier.
+//! The empty files whose names record the newest segment: the highest one counts. Without it, a log
+//! that has lost that segment would look like one that ends earlier.
 //!
-//! Invariant: the marker names a segment only once the head of that segment is durable.
+//! Invariant: a marker names a segment only once the head of that segment is durable.
 
-use std::io;
 use std::path::Path;
 
 use hstore_core::injected_bugs::{self, Bug};
 
 use super::WalError;
 use super::file_names::marker_name;
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, OpenMode, is_full};
 
-/// Durably moves the marker from segment `from` to `to`, or creates it if there is none.
+/// Durably marks segment `to`. The marker of `from`, which was marked last, stays as one of
+/// the `leftovers`, unless the disk is full.
 pub(super) fn advance(disk: &dyn Disk, dir: &Path, from: u64, to: u64) -> Result<(), WalError> {
     let path = dir.join(marker_name(to));
-    // Unlike a new file, a rename needs no free space.
-    let moved = match disk.rename(&dir.join(marker_name(from)), &path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            disk.open(&path, OpenMode::Create).map(drop)
+    let marked = match disk.open(&path, OpenMode::Create) {
+        // Unlike a new file, a rename needs no free space.
+        Err(error) if is_full(&error) => {
+            let moved = disk.rename(&dir.join(marker_name(from)), &path);
+            moved.map_err(|_| error)
         }
-        moved => moved,
+        created => created.map(drop),
     };
-    moved.map_err(|error| WalError::io("create", &path, error))?;
+    marked.map_err(|error| WalError::io("create", &path, error))?;
     if injected_bugs::is_enabled(Bug::SegmentFolderNotSynced) {
         return Ok(());
     }

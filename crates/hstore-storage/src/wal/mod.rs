@@ -25,6 +25,7 @@ mod file_names;
 #[cfg(test)]
 mod forgery_tests;
 mod index;
+mod leftovers;
 mod marker;
 mod reader;
 mod record;

@@ -51,7 +51,7 @@ pub(super) struct WalDirectory<'a> {
     /// How segments are opened.
     mode: OpenMode,
     pub(super) segments: BTreeSet<u64>,
-    /// The segment that the marker names.
+    /// The segment that the highest marker names.
     pub(super) marked: Option<u64>,
     spares: Vec<u64>,
 }

@@ -205,7 +205,12 @@ mod tests {
             wal.shrink().unwrap().remove().unwrap();
             assert_eq!(
                 disk.list(Path::new("/wal")).unwrap(),
-                [marker_name(3), segment_name(3)]
+                [
+                    marker_name(1),
+                    marker_name(2),
+                    marker_name(3),
+                    segment_name(3)
+                ]
             );
 
             let disk = Arc::new(disk.crash(1));
@@ -224,7 +229,13 @@ mod tests {
         wal.shrink().unwrap().remove().unwrap();
         assert_eq!(
             disk.list(Path::new("/wal")).unwrap(),
-            [segment_name(2), marker_name(3), segment_name(3)]
+            [
+                marker_name(1),
+                marker_name(2),
+                segment_name(2),
+                marker_name(3),
+                segment_name(3)
+            ]
         );
     }
 }

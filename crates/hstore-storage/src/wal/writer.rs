@@ -23,7 +23,7 @@ use super::{
     LogEntry, Recovered, WalError, WalOptions, WalReader, WalStats,
     active_segment::{ActiveSegment, EVICT_BYTES, SegmentParams},
     file_names::{segment_name, spare_name},
-    marker,
+    leftovers, marker,
     record::{PAYLOAD_BYTES_MAX, RecordKind},
     recovery,
     segment_head::SegmentHead,
@@ -392,6 +392,7 @@ impl Wal {
         };
         let active = ActiveSegment::create(self.disk.as_ref(), &params, &mut self.spares)?;
         marker::advance(&*self.disk, &self.shared.dir, sequence - 1, sequence)?;
+        leftovers::sweep(&*self.disk, &self.shared.dir, sequence, &self.spares)?;
         self.syncs += 1;
         self.written_bytes += u64::from(active.written);
         self.shared

@@ -195,7 +195,7 @@ fn with_advice(reason: String, expect: u32) -> String {
         0 => {
             format!("{reason}; this node is empty and will join its seeds' cluster; {HOW_TO_FOUND}")
         }
-        1 => format!("{reason}; to found a new cluster regardless, start this node without seeds"),
+        1 => format!("{reason}; to found a new cluster regardless, remove the seeds"),
         _ => reason,
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use hstore_core::id::LogIndex;
-use hstore_storage::disk::memory::{MemoryDisk, Operation};
+use hstore_storage::disk::memory::{Fault, MemoryDisk, Operation};
 use hstore_storage::disk::{Disk, OpenMode};
 use hstore_storage::wal::{WalError, WalOptions};
 
@@ -94,8 +94,10 @@ fn purged_segments_are_recycled() {
     for round in 0..50 {
         driver.append_and_sync(vec![900; 6]);
         driver.apply(&Op::Purge(100)).unwrap();
-        let names = driver.disk.list(Path::new(DIR)).unwrap();
-        assert!(names.len() <= 4, "round {round}: {names:?}");
+        let mut names = driver.disk.list(Path::new(DIR)).unwrap();
+        let open = |name: &String| driver.disk.open(&Path::new(DIR).join(name), OpenMode::Read);
+        names.retain(|name| !open(name).unwrap().is_empty().unwrap());
+        assert!(names.len() <= 3, "round {round}: {names:?}");
         driver.check();
     }
     let before = driver.disk.count(Operation::Folder);
@@ -107,6 +109,44 @@ fn purged_segments_are_recycled() {
         "expected a new segment: {names:?}"
     );
     driver.kill().check();
+}
+
+#[test]
+fn names_rarely_vanish_when_a_segment_starts_and_do_not_accumulate() {
+    let mut driver = driver();
+    let mut sweeps = 0;
+    for _ in 0..100 {
+        driver.append_and_sync(vec![10]);
+        driver.apply(&Op::Purge(100)).unwrap();
+        let before = driver.disk.list(Path::new(DIR)).unwrap();
+        driver.wal.start_segment().unwrap();
+        let after = driver.disk.list(Path::new(DIR)).unwrap();
+        sweeps += u32::from(before.iter().any(|name| !after.contains(name)));
+        assert!(after.len() <= 2 * 32 + 4, "{after:?}");
+    }
+    assert_eq!(sweeps, 3);
+}
+
+#[test]
+fn lost_newest_segment_is_noticed_after_a_power_loss_even_on_a_full_disk() {
+    for is_full in [false, true] {
+        let mut driver = driver();
+        for sequence in 2..70 {
+            if is_full {
+                // The first of these operations creates the segment, and the second its marker.
+                driver.disk.fail(Operation::Folder, 2, Fault::Full);
+            }
+            driver.wal.start_segment().unwrap();
+            let disk = driver.disk.synced_copy();
+            let newest = Path::new(DIR).join(format!("{sequence:020}.wal"));
+            disk.remove_file(&newest).unwrap();
+            let error = open_wal(&disk, OPTIONS).err();
+            let is_missing =
+                matches!(error, Some(WalError::Missing { segment }) if segment == sequence);
+            assert!(is_missing, "{sequence}: {error:?}");
+        }
+        assert_eq!(driver.disk.faults() > 0, is_full);
+    }
 }
 
 #[test]

@@ -42,14 +42,18 @@ fn build_wal(close: bool) -> (MemoryDisk, Vec<State>) {
 }
 
 fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
-    let mut names = disk.list(Path::new(DIR)).unwrap();
-    names.retain(|name| !name.contains("newest"));
+    let names = disk.list(Path::new(DIR)).unwrap();
     let path = |name: &String| Path::new(DIR).join(name);
     let with_len = |path: PathBuf| {
         let len = disk.open(&path, OpenMode::Read).unwrap().len().unwrap();
         (path, len)
     };
-    names.iter().map(path).map(with_len).collect()
+    names
+        .iter()
+        .map(path)
+        .map(with_len)
+        .filter(|(_, len)| *len > 0)
+        .collect()
 }
 
 #[test]

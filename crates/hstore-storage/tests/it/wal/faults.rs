@@ -35,9 +35,13 @@ fn io_fault_poisons_wal_and_restart_recovers_synced_data() {
                         (vec![State::default()], 1)
                     }
                     Ok(mut driver) => {
-                        let error = run(&mut driver).expect_err("a fault was injected");
-                        assert_eq!(error.is_disk_full(), fault == Fault::Full, "{error}");
-                        assert_poisoned(&mut driver, &error);
+                        if let Err(error) = run(&mut driver) {
+                            assert_eq!(error.is_disk_full(), fault == Fault::Full, "{error}");
+                            assert_poisoned(&mut driver, &error);
+                        } else {
+                            // A full disk does without the empty files that only keep a name.
+                            assert!(operation == Operation::Folder && fault == Fault::Full);
+                        }
                         (driver.states, driver.term)
                     }
                 };
