@@ -69,6 +69,10 @@ impl Transfers {
         if !self.consensus.is_leader() || self.consensus.term() != term {
             return Err(OpError::Retry);
         }
+        // A new leader may have learned meanwhile that the other disks are just as slow.
+        if matches!(reason, Reason::Disk(_)) && !self.consensus.disk().is_worse_than_others() {
+            return Err(OpError::Retry);
+        }
         if reason == Reason::Stalled {
             tracing::warn!(%term, "stepping down: this leader's entries reach no majority, but the other voters reach each other");
             self.consensus.give_way().await;
