@@ -289,11 +289,9 @@ mod tests {
                 let reply = Arc::new(Mutex::new(down()));
                 let shared = Arc::clone(&reply);
                 let issued = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-                let is_reverse = matches!(query, Query::Reverse(_));
+                let answered = query.clone();
                 let backend = move |asked: &Query| match shared.lock().unwrap().clone() {
-                    Ok(_) if matches!(asked, Query::Reverse(_)) != is_reverse => {
-                        Err(LookupError::NotFound(String::new()))
-                    }
+                    Ok(_) if *asked != answered => Err(LookupError::NotFound(String::new())),
                     reply => reply,
                 };
                 World {

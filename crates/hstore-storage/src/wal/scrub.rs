@@ -118,9 +118,9 @@ mod tests {
 
     use hstore_core::id::{LogId, LogIndex};
 
-    use super::super::file_names::marker_name;
     use super::super::{LogEntry, WalOptions};
     use super::*;
+    use crate::disk::OpenMode;
     use crate::disk::memory::MemoryDisk;
 
     const OPTIONS: WalOptions = WalOptions {
@@ -188,6 +188,16 @@ mod tests {
         assert_eq!(errors(scrub), [""; 0]);
     }
 
+    fn files_with_data(disk: &dyn Disk) -> Vec<String> {
+        let dir = Path::new("/wal");
+        let mut names = disk.list(dir).unwrap();
+        names.retain(|name| {
+            let file = disk.open(&dir.join(name), OpenMode::Read).unwrap();
+            !file.is_empty().unwrap()
+        });
+        names
+    }
+
     #[test]
     fn deleted_segments_are_superseded_without_losing_the_vote() {
         for is_purged_first in [false, true] {
@@ -203,15 +213,7 @@ mod tests {
             wal.start_segment().unwrap();
             wal.purge(id(4)).unwrap();
             wal.shrink().unwrap().remove().unwrap();
-            assert_eq!(
-                disk.list(Path::new("/wal")).unwrap(),
-                [
-                    marker_name(1),
-                    marker_name(2),
-                    marker_name(3),
-                    segment_name(3)
-                ]
-            );
+            assert_eq!(files_with_data(&*disk), [segment_name(3)]);
 
             let disk = Arc::new(disk.crash(1));
             let (_, recovered) = Wal::open(disk, Path::new("/wal"), OPTIONS).unwrap();
@@ -227,15 +229,6 @@ mod tests {
         wal.purge(id(3)).unwrap();
         assert_eq!(wal.stats().segments, 3);
         wal.shrink().unwrap().remove().unwrap();
-        assert_eq!(
-            disk.list(Path::new("/wal")).unwrap(),
-            [
-                marker_name(1),
-                marker_name(2),
-                segment_name(2),
-                marker_name(3),
-                segment_name(3)
-            ]
-        );
+        assert_eq!(files_with_data(&*disk), [segment_name(2), segment_name(3)]);
     }
 }

@@ -280,12 +280,8 @@ fn member_restarts_during_an_outage_that_a_later_source_hides() {
         let lines = ["host b.db", "host c.db", "reverse b.db", "reverse c.db"];
         saved.is_ok_and(|saved| lines.iter().all(|line| saved.contains(line)))
     });
-    let lookup = || {
-        hosts[0]
-            .cli("-h http://gone.test:1 --timeout 2s get k")
-            .stderr
-    };
-    assert!(!lookup().contains("no name server"));
+    let lookup = || hosts[0].cli("-h http://gone.test:1 --timeout 5s get k");
+    assert_contains(&lookup().stderr, "not known");
 
     drop(dns);
     members[0].kill();
@@ -293,7 +289,8 @@ fn member_restarts_during_an_outage_that_a_later_source_hides() {
     wait_for("the member takes a write", || {
         hosts[0].cli("-h http://127.0.0.1:2379 set k v").code == 0
     });
-    assert_contains(&lookup(), "no name server");
+    // The lookup fails or hangs, depending on the kernel's rate limit for ICMP errors.
+    assert_contains(&lookup().stderr, "name server");
 }
 
 #[test]
