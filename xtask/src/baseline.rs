@@ -15,7 +15,6 @@ use crate::shell;
 const LOOSE_TOLERANCE_PERCENT: u64 = 25;
 
 /// One line of a baseline.
-#[non_exhaustive]
 pub struct Measurement {
     /// A name without spaces.
     pub name: String,

@@ -19,7 +19,6 @@ mod code_size;
 mod dist;
 mod metadata;
 mod portability;
-#[doc(hidden)]
 pub mod processes;
 mod release_check;
 pub mod releases;

@@ -99,7 +99,6 @@ pub fn succeeds(program: &str, arguments: &[&str]) -> bool {
 }
 
 /// Returns whether `program` is linked statically, as in the released packages.
-#[doc(hidden)]
 pub fn is_static(program: &Path) -> Result<bool> {
     let section = read(Command::new("readelf").arg("--dynamic").arg(program))?;
     Ok(!section.contains("(NEEDED)"))
@@ -162,7 +161,6 @@ pub fn build_programs(profile: &str) -> Result<PathBuf> {
 }
 
 /// Returns the directory in [`BUILT_VARIABLE`].
-#[doc(hidden)]
 pub fn given_programs() -> Option<PathBuf> {
     std::env::var_os(BUILT_VARIABLE).map(PathBuf::from)
 }

@@ -120,7 +120,7 @@ pub(crate) fn refused_read(node: &Node, refusal: &Refusal) -> Status {
         );
         return with_remedy(code, status::text(code), detail);
     }
-    status::refused_command(refusal)
+    status::refused(refusal)
 }
 
 /// Builds a status whose `detail` has its own remedy, where the standard one for `code` would

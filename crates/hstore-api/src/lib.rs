@@ -8,7 +8,6 @@
 mod clock;
 mod connection_limit;
 mod deadline;
-mod deprecated;
 mod descriptors;
 mod dispatch;
 mod errors;
@@ -30,22 +29,17 @@ mod timeline;
 mod web;
 
 pub use clock::monitor_clock;
-pub use deprecated::ApiOptions;
 pub use descriptors::budget_descriptors;
 pub use host_probe::HostProbe;
-#[doc(hidden)]
 pub use hstore_doctor::{Takeover, TakeoverPhase};
 pub use listener::{
     Api, Listen, StandbyApi, ThreadedListener, WaitingApi, listen, serve_clients, serve_peers,
     serve_waiting,
 };
 pub use modes::forward::Forwarder;
-#[doc(hidden)]
 pub use modes::forward::{FutureRefusals, watch_etcd};
-#[doc(hidden)]
 pub use options::ApiConfig;
 pub use options::Keepalive;
-#[doc(hidden)]
 pub use pipeline::identify::password::hash_password;
 pub use services::auth_setup::enable_authentication;
 pub use services::context::ApiContext;

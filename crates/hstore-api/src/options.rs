@@ -17,7 +17,6 @@ pub(crate) const AUTH_DISABLED: &str = "this node requires authentication, which
     yet. It needs a quorum and a readable --root-password-file; see its log";
 
 /// The options of an [`Api`](crate::Api). The default serves plaintext.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct ApiConfig {
     /// The TLS configuration of all ports.

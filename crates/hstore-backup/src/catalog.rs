@@ -136,7 +136,6 @@ impl Catalog {
     }
 
     /// Returns whether this cluster descends from that of `other`.
-    #[doc(hidden)]
     pub fn descends_from(&self, other: &Catalog) -> bool {
         self.ancestors.iter().any(|it| it.cluster == other.cluster)
     }

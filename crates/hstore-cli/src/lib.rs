@@ -7,7 +7,6 @@
 mod app;
 mod args;
 mod atomic_file;
-#[doc(hidden)]
 pub mod completion;
 mod contexts;
 mod denied;

@@ -10,7 +10,6 @@ use crate::target::variable;
 
 /// The connection settings that `hstore-cli context add` saved.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct SavedContext {
     /// The name of the context.
     pub name: String,

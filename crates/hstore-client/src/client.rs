@@ -128,7 +128,6 @@ impl Client {
     }
 
     /// Returns a clone whose calls may fail with [`Error::WithCause`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_causes(&self) -> Client {
         let mut client = self.clone();
@@ -160,7 +159,6 @@ impl Client {
     }
 
     /// Like [`Client::separate`], but also without a client certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn anonymous(&self) -> Client {
         self.with_pool(self.shared.pool().separate().without_certificate())
@@ -355,7 +353,6 @@ impl Client {
     }
 
     /// Reads the most recently written key of `keys` at `revision`, and their count.
-    #[doc(hidden)]
     pub async fn last_written(
         &self,
         keys: KeyRange,

@@ -11,7 +11,6 @@ use crate::retry::Kind;
 impl Client {
     /// Removes the values that were compacted at `revision` from the responding node's files, and
     /// returns the places that may still hold one. This needs the root role and a long timeout.
-    #[doc(hidden)]
     pub async fn erase(&self, revision: Revision) -> Result<Vec<String>, Error> {
         let request = EraseRequest {
             revision: revision.0,

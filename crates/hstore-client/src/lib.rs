@@ -11,7 +11,6 @@ pub mod change;
 mod client;
 mod cluster;
 mod credentials;
-mod deprecated;
 mod erasure;
 pub mod health;
 mod kv;
@@ -40,33 +39,26 @@ pub use address::{Address, CLIENT_PORT};
 pub use auth::AuthStatus;
 pub use client::{Client, TIMEOUT};
 pub use credentials::Credentials;
-pub use deprecated::*;
 pub use dial::{Connector, Dial, Wire};
-#[doc(hidden)]
 pub use error::Cause;
 pub use error::{AdminError, Error};
 pub use hstore_core::auth::{Access, Permission};
 pub use hstore_core::error::ErrorCode;
 pub use hstore_core::id::Revision;
 pub use hstore_core::key::KeyRange;
-#[doc(hidden)]
 pub use hstore_net::{dns, tcp};
 pub use hstore_net::{local, pem};
 pub use hstore_proto::{etcdserverpb, hstore::v1};
 pub use kv::{Expect, History, HistoryEntry, KeyValue, Read, Swap, WithRevision};
 pub use lease::Lease;
 pub use lock::{Fence, HeldLock, Leadership, Observation, Session};
-#[doc(hidden)]
 pub use member::{MemberRef, dial_once};
 pub use node_admin::AdminClient;
-#[doc(hidden)]
 pub use node_admin::{NO_RESPONSE_HINT, UNKNOWN_CA_HINT};
 pub use page::{Page, Pages};
 pub use pem::TlsError;
-#[doc(hidden)]
 pub use race::Race;
 pub use snapshot::{Snapshot, SnapshotOptions};
-#[doc(hidden)]
 pub use takeover::TAKEOVER_METADATA;
 pub use tls::{NODE_NAME, Tls, describe_tls_error};
 pub use tokio_rustls::rustls;

@@ -47,12 +47,10 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a probe keeps waiting after the server-side deadline.
 const PROBE_GRACE: Duration = Duration::from_millis(500);
 /// The hint of every error that says only that a node did not respond in time.
-#[doc(hidden)]
 pub const NO_RESPONSE_HINT: &str = "check the address and the network; if the node hangs, run \
                                     hstore-server kill NODE on its host, and start it again";
 
 /// The hint of every error about a server certificate from an unknown CA.
-#[doc(hidden)]
 pub const UNKNOWN_CA_HINT: &str = "use the CA certificate of this cluster, and check the address";
 
 type Result<T, E = AdminError> = std::result::Result<T, E>;
@@ -118,7 +116,6 @@ impl AdminClient {
 
     /// Like [`AdminClient::connect_with`], but fails unless the node is `member`. If that has a node
     /// ID, the client never reconnects.
-    #[doc(hidden)]
     pub async fn connect_member(
         member: &MemberRef,
         address: SocketAddr,
@@ -162,13 +159,11 @@ impl AdminClient {
     }
 
     /// Makes other clusters refuse this client's requests.
-    #[doc(hidden)]
     pub fn bind(&mut self, cluster: ClusterId) {
         self.member.cluster = Some(cluster);
     }
 
     /// Returns the members of `view`, which came from this node, in the same order.
-    #[doc(hidden)]
     pub async fn members_of(&self, view: &v1::ClusterDescription) -> Vec<MemberRef> {
         let urls = Box::pin(client_urls(
             self.channel.clone(),
@@ -212,7 +207,6 @@ impl AdminClient {
     }
 
     /// Sends a request that needs neither credentials nor the node's state.
-    #[doc(hidden)]
     pub async fn ping(&self) -> Result<()> {
         let mut health = HealthClient::new(self.channel.clone());
         let check = health.check(HealthCheckRequest::default());
@@ -268,7 +262,6 @@ impl AdminClient {
     }
 
     /// Returns the effect on the quorum of stopping these members now.
-    #[doc(hidden)]
     pub async fn check_stop(&self, node_ids: Vec<u64>) -> Result<v1::CheckStopResponse> {
         let mut client = QuorumClient::new(self.channel.clone());
         let request = self.timed(v1::CheckStopRequest { node_ids }, self.rpc_timeout);

@@ -14,7 +14,6 @@ use crate::retry::Kind;
 impl Client {
     /// Returns why the responding node's `/health` fails, if it does. A node before 0.5.0 reports
     /// no failure.
-    #[doc(hidden)]
     pub async fn health_failure(&self) -> Result<Option<String>, Error> {
         let request = HealthCheckRequest::default();
         let call = self

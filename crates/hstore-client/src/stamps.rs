@@ -18,7 +18,6 @@ const CHANGES_MAX: usize = 128;
 /// Keeps a request with long keys within any limit on its size.
 const KEY_BYTES_MAX: usize = 32 * 1024;
 
-#[doc(hidden)]
 impl Client {
     /// Returns the stamp of each change. It is empty if the cluster has none.
     pub async fn stamps(&self, changes: &[KeyChange]) -> Result<Vec<Stamp>, Error> {
@@ -45,7 +44,6 @@ impl Client {
     }
 
     /// Like [`Client::find_revision`], with the revision's time unless the node is too old for that.
-    #[doc(hidden)]
     pub async fn select_revision(
         &self,
         request: SelectRevisionRequest,

@@ -16,7 +16,6 @@ pub const TAKEOVER_METADATA: &str = "hstore-takeover-bin";
 
 impl Client {
     /// Like [`Client::probe`], but also returns the encoded state of a takeover, if there is one.
-    #[doc(hidden)]
     pub async fn probe_takeover(&self) -> Result<(ProbeResponse, Option<Bytes>), Error> {
         let call = self
             .shared

@@ -9,7 +9,6 @@ use crate::retry::Kind;
 
 impl Client {
     /// Returns the state of the cluster's upgrade.
-    #[doc(hidden)]
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
         let request = GetUpgradeRequest {};
         rpc!(self, Kind::Read, UpgradeClient::get_upgrade(request))

@@ -136,7 +136,6 @@ impl WatchOptions {
     }
 
     /// Makes [`Watch::next`] fail when the stream is lost, instead of resuming.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_failover(mut self) -> WatchOptions {
         self.fails_over = false;
@@ -240,13 +239,11 @@ impl Watch {
     }
 
     /// Returns the first undelivered revision.
-    #[doc(hidden)]
     pub fn next_revision(&self) -> Revision {
         Revision(self.request.start_revision)
     }
 
     /// Like [`Watch::next`], but returns `None` once the past revision `last` has been delivered.
-    #[doc(hidden)]
     pub async fn next_through(&mut self, last: Revision) -> Result<Option<Batch>, Error> {
         while self.ready().await? <= last {
             if let Some((_address, stream)) = &self.stream {

@@ -15,7 +15,6 @@ pub fn key(name: &[u8], lease: i64) -> Bytes {
 }
 
 /// Returns whether a key on `lease` has the form of a contender's.
-#[doc(hidden)]
 pub fn is_contender(key: &[u8], lease: i64) -> bool {
     lease != 0 && key.ends_with(&self::key(b"", lease))
 }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 
 /// The maximum number of functions.
 pub const FUNCTIONS_MAX: usize = 64;
@@ -31,7 +31,6 @@ pub struct Functions {
 
 /// A registered function.
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoredFunction {
     /// Identifies this registration. Versions start at 1 and are never reused, even across names.
     pub version: u64,

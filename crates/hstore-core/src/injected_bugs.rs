@@ -208,7 +208,6 @@ bugs! {
 
 bugs! {
     /// A bug that can be injected and was added after release 0.1.0.
-    #[non_exhaustive]
     enum ExtensionBug;
 
     /// Appends ignore the bandwidth and have a fixed deadline: a slow member never catches up.

@@ -6,15 +6,12 @@
 
 pub mod alarm;
 pub mod auth;
-#[doc(hidden)]
 pub mod capacity;
 pub mod change;
-#[doc(hidden)]
 pub mod clock_history;
 pub mod codec;
 pub mod command;
 pub mod concurrency;
-mod deprecated;
 pub mod error;
 pub mod functions;
 pub mod id;
@@ -27,23 +24,17 @@ pub mod options;
 pub mod outcome;
 pub mod peer_url;
 pub mod prepared;
-pub mod proposal;
 pub mod range;
 mod range_set;
 pub mod record;
 pub mod renewals;
-pub mod reply;
 pub mod revision_gaps;
 pub mod settings;
-#[doc(hidden)]
 pub mod stamp;
 pub mod testing;
-#[doc(hidden)]
 pub mod topology;
 pub mod trust;
 pub mod user_limit;
 pub mod validate;
 pub mod version;
 pub mod write_options;
-
-pub use deprecated::*;

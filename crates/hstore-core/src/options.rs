@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 use crate::settings::{ChangeSettings, SettingsVersion};
 
 /// The maximum number of options.
@@ -17,7 +17,6 @@ pub const OPTION_VALUE_BYTES_MAX: usize = 4096;
 
 /// The option in which a restore records the IDs of the clusters that the data came from. It is not
 /// a setting, so it is not listed.
-#[doc(hidden)]
 pub const RESTORED_FROM: &str = "restored-from";
 
 /// The option with the location of the backup that a restore has turned off.
@@ -66,7 +65,6 @@ impl SetOption {
 
 impl Options {
     /// Returns the cluster IDs in [`RESTORED_FROM`], without what the backup has added to each.
-    #[doc(hidden)]
     pub fn restored_from(&self) -> Vec<u64> {
         let words = self
             .get(RESTORED_FROM)

@@ -8,7 +8,6 @@ use crate::id::Revision;
 /// A transaction with what its node found out about its comparisons. It has the same effect as
 /// `txn` alone, but the state machine examines only the keys that were written since.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PreparedTxn {
     /// The client's transaction.
     pub txn: Txn,
@@ -16,13 +15,12 @@ pub struct PreparedTxn {
     pub revision: Revision,
     /// One element for each of [`Txn::range_comparisons`]. A missing one verifies nothing.
     pub verified: Vec<Verified>,
-    /// Whether a read of several keys may yield a [`DeferredRange`](crate::reply::Reply).
+    /// Whether a read of several keys may yield a [`DeferredRange`](crate::outcome::Reply).
     pub defers_ranges: bool,
 }
 
 /// The part of a comparison's range in which every key satisfied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verified {
     /// The whole range.
     All,

@@ -11,7 +11,6 @@ pub const USER_LEASES: &str = "user-leases";
 
 /// A limit for each user.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct UserLimit<'a> {
     /// The default has no name.
     by_user: BTreeMap<Option<&'a str>, Option<NonZeroU32>>,

@@ -15,7 +15,6 @@ use crate::limits::{ADDRESS_BYTES_MAX, LEASE_TTL_MAX_S, Limits, TXN_DEPTH_CEILIN
 use crate::range::Range;
 use crate::settings::SettingViolation;
 
-pub use crate::deprecated::in_validate::*;
 pub use auth::auth;
 use writes::WriteSet;
 

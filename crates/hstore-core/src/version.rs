@@ -27,7 +27,6 @@ impl ClusterVersion {
     pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
 
     /// Recognizes the idempotency key of a patch whose JSON is formatted differently (ADR 0030).
-    #[doc(hidden)]
     pub const CHANGE_KEYS: ClusterVersion = ClusterVersion(4);
 
     /// Lets a write have a TTL, and an idempotency key that lasts a fixed time (ADR 0030).
@@ -37,22 +36,18 @@ impl ClusterVersion {
     pub const LIMITS: ClusterVersion = ClusterVersion(4);
 
     /// Replicates all URLs of each member, and the clusters that this one has replaced (ADR 0036).
-    #[doc(hidden)]
     pub const TOPOLOGY: ClusterVersion = ClusterVersion(5);
 
     /// Logs the status of each entry's time, and lets that time decrease (ADR 0041).
-    #[doc(hidden)]
     pub const CLUSTER_TIME: ClusterVersion = ClusterVersion(6);
 
     /// The version from which every member audits reads.
-    #[doc(hidden)]
     pub const AUDITED_READS: ClusterVersion = ClusterVersion(6);
 
     /// Keeps the history from before the revisions that a restore has skipped (ADR 0010).
     pub const REVISION_GAPS: ClusterVersion = ClusterVersion(7);
 
     /// The highest version that an upgraded cluster reaches without a rollback window (ADR 0039).
-    #[doc(hidden)]
     pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(6);
 
     /// The highest version that this build supports. From version 2 on, every member stops at a
@@ -60,7 +55,6 @@ impl ClusterVersion {
     pub const SUPPORTED: ClusterVersion = ClusterVersion(7);
 
     /// Returns the oldest release that supports this version, unless it is newer than this build.
-    #[doc(hidden)]
     pub fn first_release(self) -> Option<&'static str> {
         const RELEASES: [&str; ClusterVersion::SUPPORTED.0 as usize] = [
             "0.1.0", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0",

@@ -4,15 +4,13 @@ use std::num::NonZeroU64;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::command::RequestId;
-use crate::proposal::Command;
+use crate::command::{Command, RequestId};
 
 /// How long the state machine recognizes an idempotency key, at least, by the lease clock.
 pub const IDEMPOTENCY_RETENTION_MS: u64 = 600_000;
 
 /// The options of a put, a delete, a transaction or a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WriteOptions {
     /// Makes a repetition return the first outcome.
     pub idempotency_key: Option<IdempotencyKey>,
@@ -62,7 +60,6 @@ impl IdempotencyKey {
     }
 
     /// Also recognizes an attempt that had the key `former`, or its request ID.
-    #[doc(hidden)]
     #[must_use]
     pub fn or_key(self, former: IdempotencyKey) -> IdempotencyKey {
         IdempotencyKey {

@@ -20,7 +20,6 @@ mod ledger;
 mod network;
 pub mod node;
 mod owner;
-#[doc(hidden)]
 pub mod platform;
 mod process;
 pub mod reaper;

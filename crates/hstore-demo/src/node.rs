@@ -22,7 +22,6 @@ const JOIN_FLAG: &str = "--join";
 
 /// Returns the dialer of a node's peer connections. It identifies the node to the demo's proxy by
 /// the `source` address if there is one, and otherwise by its `number`.
-#[doc(hidden)]
 pub fn peer_dialer(number: u8, source: Option<IpAddr>) -> Arc<dyn Dial> {
     match source {
         Some(_) => Arc::new(Tcp {

@@ -115,7 +115,6 @@ async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveEr
 }
 
 /// Returns the `HOST:PORT` of each SRV record of `name`, whether or not its target resolves.
-#[doc(hidden)]
 pub async fn service_hosts(name: &str) -> Result<Vec<String>, ResolveError> {
     let (_resolver, targets) = timeout(LOOKUP_TIMEOUT, query_service(name))
         .await

@@ -6,7 +6,6 @@ pub mod bootstrap;
 mod dns;
 mod lan;
 
-#[doc(hidden)]
 pub use dns::service_hosts;
 pub use dns::{Candidate, ResolveError, resolve};
 pub use lan::{AdvertiseError, Advertisement, LanNode, browse};

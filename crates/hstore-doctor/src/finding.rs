@@ -8,7 +8,6 @@ use hstore_term::Exit;
 
 /// The severity of a finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Severity {
     /// Informational; no action is required.
     Note,
@@ -42,7 +41,6 @@ macro_rules! codes {
     ($($name:ident = $text:literal, $doc:literal;)*) => {
         /// The kind of a finding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
         pub enum Code { $(#[doc = $doc] $name,)* }
 
         impl Code {
@@ -123,7 +121,6 @@ codes! {
 
 /// A diagnosed problem and its suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Finding {
     /// The kind of problem.
     pub code: Code,

@@ -9,30 +9,23 @@ mod finding;
 mod gather;
 pub mod nodes;
 mod report;
-#[doc(hidden)]
 pub mod revocation;
 mod takeover;
 
 use hstore_term::phrase as text;
 
-#[doc(hidden)]
 pub use checks::slow_link::problem as slow_link_problem;
-#[doc(hidden)]
 pub use checks::upgrade::describe_window;
-#[doc(hidden)]
 pub use checks::{clocks, expiry as certificate_expiry, limit_problem, progress, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};
-#[doc(hidden)]
 pub use gather::identify;
 pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error, is_tls_error};
-#[doc(hidden)]
 pub use takeover::{Takeover, TakeoverPhase};
 
 /// The collected facts and the findings derived from them.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Diagnosis {
     facts: Facts,
     /// Sorted by descending severity.

@@ -8,7 +8,6 @@ pub use hstore_term::output::role_name;
 
 /// Cluster health as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Health {
     /// All voters are healthy.
     Healthy {
@@ -67,7 +66,6 @@ pub fn health(cluster: &ClusterDescription) -> Health {
 }
 
 /// Describes the cluster. Unlike [`health`], it takes alarms into account.
-#[doc(hidden)]
 pub fn headline(cluster: &ClusterDescription) -> String {
     let alarm = match cluster.alarms.first().map(|alarm| alarm.kind.as_str()) {
         None => return health(cluster).to_string(),
@@ -81,7 +79,6 @@ pub fn headline(cluster: &ClusterDescription) -> String {
 }
 
 /// Like [`headline`], but names only one problem: that of the voters, or else an alarm.
-#[doc(hidden)]
 pub fn summary(cluster: &ClusterDescription) -> String {
     match health(cluster) {
         Health::Healthy { .. } => headline(cluster),
@@ -98,7 +95,6 @@ pub fn role(member: &MemberStatus) -> &'static str {
 }
 
 /// Returns the member's lag, if it is known. The leader may know that of an unreachable learner.
-#[doc(hidden)]
 pub fn lag(member: &MemberStatus) -> Option<u64> {
     (member.reachable || !member.voter && member.lag > 0).then_some(member.lag)
 }

@@ -19,7 +19,6 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 const HEADER_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns whether a file that starts with `start` is encrypted. 32 bytes are enough.
-#[doc(hidden)]
 pub fn is_encrypted(start: &[u8]) -> bool {
     start.starts_with(MAGIC)
 }

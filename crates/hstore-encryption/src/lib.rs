@@ -11,7 +11,6 @@ mod file;
 mod tests;
 
 pub use decrypt::Identities;
-#[doc(hidden)]
 pub use decrypt::is_encrypted;
 pub use encrypt::{Encryptor, Recipients};
 pub use file::unnamed_file;

@@ -126,7 +126,6 @@ impl Options {
     }
 
     /// Returns the member's advertised client URLs, and then those of its listeners.
-    #[doc(hidden)]
     pub fn client_urls(&self) -> Vec<String> {
         let advertised = self.text("advertise-client-urls").unwrap_or_default();
         let listeners = self
@@ -138,7 +137,6 @@ impl Options {
     }
 
     /// Returns whether `--initial-cluster-token` is given.
-    #[doc(hidden)]
     pub fn has_cluster_token(&self) -> bool {
         self.get("initial-cluster-token").is_some()
     }

@@ -5,7 +5,6 @@ use crate::{Error, cluster};
 
 impl Options {
     /// Returns the names of the SRV records to query, each with whether its targets use TLS.
-    #[doc(hidden)]
     pub fn srv_names(&self) -> Option<[(String, bool); 2]> {
         let domain = self
             .text("discovery-srv")
@@ -21,7 +20,6 @@ impl Options {
     }
 
     /// Returns the peer URL by which this member finds itself in the records.
-    #[doc(hidden)]
     pub fn advertised_peer_url(&self) -> Result<String, Error> {
         match self.get("initial-advertise-peer-urls") {
             Some(value) => Ok(cluster::urls(value)?[0].to_string()),
@@ -31,7 +29,6 @@ impl Options {
 
     /// Lists the members with these peer URLs. DNS has no member names, so each of the `others` is
     /// named by its URL.
-    #[doc(hidden)]
     pub fn set_discovered(&mut self, own: &str, others: &[String]) {
         let mut members = vec![format!("{}={own}", self.name())];
         members.extend(others.iter().map(|url| format!("{url}={url}")));

@@ -3,7 +3,6 @@
 /// A problem with an etcd command line. `origin` is the flag, variable or file key as it was written.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
-#[non_exhaustive]
 pub enum Error {
     #[error("etcd has no flag --{name}{}", suggestion(nearest.as_deref()))]
     UnknownFlag {

@@ -17,7 +17,6 @@ const REMEDY: &str = "pass etcd's flags after -- instead";
 impl Invocation {
     /// Parses the command line and the variables of a pod's etcd container. Paths in `hostPath`
     /// volumes become those of the host.
-    #[doc(hidden)]
     pub fn from_pod(path: &str) -> Result<Invocation, Error> {
         let error = |problem| Error::Pod {
             path: path.to_owned(),

@@ -8,7 +8,6 @@ use hstore_storage::store::StoreFault;
 
 /// An error from reading or converting an etcd snapshot or data directory.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
@@ -43,7 +42,6 @@ pub enum Error {
          a snapshot",
         path.display()
     )]
-    #[non_exhaustive]
     DamagedDirectory {
         /// The path of the file or directory.
         path: PathBuf,
@@ -52,7 +50,6 @@ pub enum Error {
     },
     /// Another process has locked the database of a data directory.
     #[error("{} is locked by another process; stop etcd first", path.display())]
-    #[non_exhaustive]
     Locked {
         /// The path of the database.
         path: PathBuf,

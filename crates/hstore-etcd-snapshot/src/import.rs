@@ -38,7 +38,6 @@ pub fn is_etcd_file(disk: &dyn Disk, path: &Path) -> bool {
 
 /// The progress of one pass over the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// The name of the pass, such as `verifying the checksum`.
     pub step: &'static str,
@@ -50,7 +49,6 @@ pub struct Progress {
 
 /// A summary of an etcd snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Contents {
     /// The size of the file.
     pub len_bytes: u64,
@@ -214,7 +212,6 @@ impl EtcdSnapshot {
     }
 
     /// Adds all records to `segments`.
-    #[doc(hidden)]
     pub fn write(
         &self,
         segments: &mut InitialSegments,

@@ -17,7 +17,6 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use directory::{Checksums, Fingerprint, RecentWrites};
 pub use directory::{EtcdDirectory, Member, PendingChange, Summary, is_etcd_directory};
 pub use error::Error;

@@ -4,7 +4,6 @@ use bcrypt::{HashParts, Version};
 use hstore_core::auth::PasswordHash;
 
 /// etcd's default cost.
-#[doc(hidden)]
 pub const COST: u32 = 10;
 
 /// The highest cost that is verified, which takes about a second. Each step doubles the time, and
@@ -20,7 +19,6 @@ pub fn hash(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
 }
 
 /// Like [`hash`], with another cost than the default.
-#[doc(hidden)]
 pub fn hash_with_cost(password: &str, cost: u32, salt: [u8; 16]) -> Option<PasswordHash> {
     if password.len() > PASSWORD_BYTES_MAX {
         return None;

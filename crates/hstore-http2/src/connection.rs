@@ -56,7 +56,6 @@ impl Connection {
     }
 
     /// Like [`Self::take_output`], without copying the referenced payloads.
-    #[doc(hidden)]
     pub fn swap_output(&mut self, output: &mut Output) -> bool {
         debug_assert!(
             !output.has_remaining(),
@@ -95,13 +94,11 @@ impl Connection {
     }
 
     /// Returns the number of streams that count against [`Limits::streams_max`].
-    #[doc(hidden)]
     pub fn open_streams(&self) -> u32 {
         self.shared.lock().open
     }
 
     /// Changes [`Limits::streams_max`], and informs the client.
-    #[doc(hidden)]
     pub fn set_streams_max(&mut self, streams_max: u32) {
         let mut core = self.shared.lock();
         core.limits.streams_max = streams_max;

@@ -18,7 +18,6 @@
 mod chunks;
 mod connection;
 mod core;
-mod deprecated;
 mod frame;
 mod head;
 mod header_cache;
@@ -33,8 +32,6 @@ mod stream_table;
 pub use self::connection::{Connection, Ended};
 pub use self::core::Limits;
 pub use self::head::RequestHead;
-#[doc(hidden)]
 pub use self::output::Output;
 pub use self::reason::{Reason, StreamError};
 pub use self::stream::{Body, IncomingRequest, Responder, encode_headers};
-pub use deprecated::*;

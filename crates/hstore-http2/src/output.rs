@@ -9,7 +9,6 @@ use bytes::{Buf, Bytes, BytesMut};
 const IDLE_BUFFER_BYTES_MAX: usize = 32 * 1024;
 
 /// A connection's output, in order.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Output {
     /// Everything except the referenced payloads.

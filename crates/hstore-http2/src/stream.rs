@@ -181,7 +181,6 @@ impl Responder {
     }
 
     /// Like [`Self::poll_send`], but may reference `owner`, which contains `data`, instead of copying.
-    #[doc(hidden)]
     pub fn poll_send_from(
         &mut self,
         context: &mut Context<'_>,
@@ -199,7 +198,6 @@ impl Responder {
 
     /// Returns a counter that grows while this stream only waits for its turn on the connection, or
     /// `None` if its own window is closed.
-    #[doc(hidden)]
     pub fn connection_progress(&self) -> Option<u64> {
         let mut core = self.0.shared.lock();
         (core.streams.get(self.0.stream)?.send.window > 0).then_some(core.streamed_bytes)

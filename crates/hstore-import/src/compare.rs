@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::record::Record;
 use hstore_node::Consistency;
 use hstore_proto::mvccpb::KeyValue;
@@ -107,7 +107,7 @@ impl LocalCursor<'_> {
             && let Some(from) = self.next.take()
         {
             let request = PageRequest {
-                author: Principal::Node,
+                principal: Principal::Node,
                 keys: KeyRange::From(from),
                 revision: self.revision,
                 keys_max: PAGE_KEYS,

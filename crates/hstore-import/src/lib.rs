@@ -32,7 +32,6 @@ use hstore_term::{CommandError, command_error};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-#[doc(hidden)]
 pub use self::member::{Comparison, EtcdMember};
 use self::progress::ImportProgress;
 use self::replicate::Replicator;

@@ -153,7 +153,6 @@ impl EtcdMember {
 
     /// Returns the time that this member needs to send up to `bytes_max` of its snapshot. The
     /// transfer is measured for about `sample`, and the rest is extrapolated.
-    #[doc(hidden)]
     pub async fn transfer_time(
         &self,
         bytes_max: u64,

@@ -10,11 +10,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 
 use futures::FutureExt as _;
-use hstore_core::command::{Delete, GrantLease, Operation, Put, Txn};
+use hstore_core::command::{Command, Delete, GrantLease, Operation, Put, Txn};
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::LeaseReply;
-use hstore_core::proposal::Command;
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use hstore_node::NodeError;
 use hstore_proto::etcdserverpb::WatchResponse;
 use hstore_proto::mvccpb::Event;

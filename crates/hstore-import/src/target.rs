@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use hstore_node::{Node, NodeConfig, NodeError, NodeOptions};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::peer::PeerTransport;

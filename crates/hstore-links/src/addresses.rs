@@ -54,7 +54,6 @@ impl Addresses {
     }
 
     /// Allocates four ports of 127.0.0.1 for a proxied node. macOS has no other loopback address.
-    #[doc(hidden)]
     pub fn take_on_localhost() -> io::Result<Addresses> {
         let host = Ipv4Addr::LOCALHOST;
         let take = || take_port(&[host]).map(|port| (host, port).into());

@@ -11,7 +11,6 @@ use crate::NodeNumber;
 const QUEUE_MAX: Duration = Duration::from_millis(200);
 
 /// A limit, and the traffic that has passed it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Bandwidth {
     pub(crate) to: NodeNumber,

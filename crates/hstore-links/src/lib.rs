@@ -14,7 +14,6 @@
 
 mod addresses;
 mod bandwidth;
-mod deprecated;
 mod listener;
 mod origin;
 mod platform;
@@ -30,11 +29,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 pub use addresses::Addresses;
-#[doc(hidden)]
 pub use bandwidth::Bandwidth;
-pub use deprecated::*;
 pub use origin::Origins;
-#[doc(hidden)]
 pub use origin::greeting;
 pub use ports::take_port;
 pub use rules::{Break, LinkFault, Links, NodeNumber, RuleId, between};

@@ -21,7 +21,6 @@ use crate::{NodeNumber, platform};
 const GREETING_MARKER: u8 = 0xff;
 
 /// Returns the bytes with which `node` starts a connection. The proxy does not forward them.
-#[doc(hidden)]
 pub fn greeting(node: u8) -> [u8; 2] {
     [GREETING_MARKER, node]
 }
@@ -51,7 +50,6 @@ impl Origins {
     }
 
     /// Identifies nodes by their greetings alone. Each connection then waits for its first byte.
-    #[doc(hidden)]
     pub fn expect_greetings(&self) {
         self.expects_greetings.store(true, Ordering::Relaxed);
     }

@@ -112,7 +112,6 @@ impl Links {
     }
 
     /// Limits the traffic towards a node on the connections that open from now on.
-    #[doc(hidden)]
     pub fn limit(&self, to: NodeNumber, bytes_per_second: u64) -> Arc<Bandwidth> {
         let bandwidth = Arc::new(Bandwidth::new(to, bytes_per_second));
         self.table
@@ -121,7 +120,6 @@ impl Links {
     }
 
     /// Gives links a permanent one-way latency, and makes all delays precise to about 0.1 ms.
-    #[doc(hidden)]
     pub fn set_latency(&self, links: Vec<(NodeNumber, NodeNumber)>, latency: Duration) {
         let latencies = links.into_iter().map(|link| (link, latency));
         self.table

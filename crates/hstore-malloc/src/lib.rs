@@ -15,7 +15,6 @@ pub fn share_arenas() {
 }
 
 /// Returns freed pages to the OS. glibc would keep them for the threads that allocated them.
-#[doc(hidden)]
 pub fn release_free_pages() {
     // SAFETY: `malloc_trim` takes no pointers, and locks each arena in turn.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -39,7 +38,6 @@ pub fn use_builtin_name_services() {
 }
 
 /// How this process reacts to a signal.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
     Default,
@@ -48,7 +46,6 @@ pub enum Disposition {
 }
 
 /// Returns the disposition of a signal without changing it.
-#[doc(hidden)]
 #[must_use]
 pub fn disposition(signal: i32) -> Disposition {
     // SAFETY: Zeros are a valid `sigaction`, and the call only writes to that one.

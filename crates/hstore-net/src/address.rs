@@ -29,7 +29,6 @@ impl Address {
     }
 
     /// Returns the host as a certificate names it, which is without an IPv6 zone.
-    #[doc(hidden)]
     pub fn server_name(&self) -> &str {
         without_zone(&self.host)
     }

@@ -51,7 +51,6 @@ impl Connector {
 
     /// Becomes ready only once `address` has been looked up. tonic starts its connect timeout after
     /// that.
-    #[doc(hidden)]
     #[must_use]
     pub fn after_lookup(mut self, address: &Address) -> Connector {
         self.host = Some(address.host().to_owned());

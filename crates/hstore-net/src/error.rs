@@ -53,7 +53,6 @@ pub enum Error {
         message: String,
     },
     /// Takes the place of `Refused` for a client that asks for causes.
-    #[doc(hidden)]
     #[error("{message}")]
     WithCause {
         code: ErrorCode,
@@ -93,7 +92,6 @@ pub enum Error {
 }
 
 /// Distinguishes failures that share an error code.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The node's message has a cause or a remedy other than the usual one for the code.
@@ -126,7 +124,6 @@ impl Error {
     }
 
     /// Returns the cause, if the client asks for causes and this error has one.
-    #[doc(hidden)]
     pub fn typed_cause(&self) -> Option<Cause> {
         match self {
             Error::WithCause { cause, .. } => Some(*cause),
@@ -135,7 +132,6 @@ impl Error {
     }
 
     /// Returns whether TLS failed. A rejected certificate has the same code as a wrong password.
-    #[doc(hidden)]
     pub fn is_tls(&self) -> bool {
         self.code() == ErrorCode::TlsFailed
             || self.typed_cause().is_some_and(|it| it != Cause::Specific)

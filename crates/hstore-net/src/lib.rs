@@ -5,22 +5,16 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests"))]
 
 pub mod address;
-#[doc(hidden)]
 pub mod clock;
-mod deprecated;
 pub mod dial;
-#[doc(hidden)]
 pub mod dns;
 pub mod error;
 pub mod local;
 pub mod pem;
 pub mod plaintext;
-#[doc(hidden)]
 pub mod platform;
 mod preface;
-#[doc(hidden)]
 pub mod race;
-#[doc(hidden)]
 pub mod tcp;
 pub mod tls;
 pub mod x509;

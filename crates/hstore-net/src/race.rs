@@ -10,7 +10,6 @@ use tokio::time::timeout;
 pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Starts requests one after another. A slow request keeps running beside the later ones.
-#[doc(hidden)]
 pub struct Race<F> {
     waiting: std::vec::IntoIter<F>,
     running: FuturesUnordered<F>,

@@ -32,7 +32,6 @@ pub struct ResponseLimits {
 
 /// The configuration of a node. It converts from a [`NodeConfig`], and dereferences to its fields.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeOptions {
     base: NodeConfig,
     pub(crate) memory_bytes: Option<u64>,
@@ -45,22 +44,16 @@ pub struct NodeOptions {
     /// they connect. They then stop, instead of forming a second quorum.
     pub replaced_clusters: Vec<ClusterId>,
     /// Whether the node is never promoted automatically, and never holds up the voters' writes.
-    #[doc(hidden)]
     pub is_replica: bool,
     /// Whether the API serves all requests while the node is a learner.
-    #[doc(hidden)]
     pub serves_as_learner: bool,
     /// See [`MemoryPlan::index`].
-    #[doc(hidden)]
     pub index_bytes_max: usize,
     /// Whether nobody chose `keep_history`, so that it yields to `index_bytes_max`.
-    #[doc(hidden)]
     pub has_default_retention: bool,
     /// All advertised URLs, if the operator has listed them.
-    #[doc(hidden)]
     pub urls: Urls,
     /// The voters that a forming cluster needs before it leaves the previous release's version.
-    #[doc(hidden)]
     pub initial_voters: usize,
     /// The revision at which a restored cluster continues, if this is its first start.
     pub first_revision: Option<Revision>,
@@ -69,7 +62,6 @@ pub struct NodeOptions {
 impl NodeOptions {
     /// Returns the options of a server with default settings. The server applies its settings to
     /// them, and the simulators their smaller limits.
-    #[doc(hidden)]
     pub fn for_server(base: NodeConfig, memory_bytes: Option<u64>) -> NodeOptions {
         let mut options = NodeOptions::from(base).with_memory(memory_bytes);
         options.set_election_timeout(Duration::from_millis(400));
@@ -247,7 +239,6 @@ impl NodeConfig {
     }
 
     /// Sets both election timeouts from the server's `election` setting.
-    #[doc(hidden)]
     pub fn set_election_timeout(&mut self, timeout: Duration) {
         self.election_min = timeout;
         self.election_max = timeout * 5 / 4;

@@ -3,7 +3,7 @@
 use hstore_core::auth::AuthRefusal;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
-use hstore_core::reply::Refusal;
+use hstore_core::outcome::Refusal;
 
 use crate::identity::IdentityError;
 
@@ -157,7 +157,6 @@ impl StopReason {
 
 /// A cause for stopping that the host program must act on. It refines [`StopReason`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Halt {
     /// Another process runs as this member, at the given peer address.
     #[error("this member is already running at {0}; the data directory is a copy")]

@@ -3,19 +3,24 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use hstore_core::proposal::Proposal;
-use hstore_core::reply::Outcome;
+use hstore_core::command::Proposal;
+use hstore_core::outcome::Outcome;
 
+use crate::encoded_proposals;
 use crate::env::Hello;
 use crate::membership::op::LeaderOp;
 use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, decode_progress, decode_report};
 use crate::peer::{Report, RpcRequest, RpcResponse, decode};
-use crate::proposals_of;
 use crate::propose::wire::{ForwardRequest, ForwardResponse};
 use crate::raft::{encode_payload, wire};
 
+fn decode_proposals(payload: &Bytes) {
+    for proposal in encoded_proposals(payload) {
+        black_box(Proposal::decode(proposal).ok());
+    }
+}
+
 /// Passes `frame` to every decoder of peer input and discards the results. It must never panic.
-#[doc(hidden)]
 pub fn fuzz_peer_frame(frame: &Bytes) {
     black_box(Hello::decode(frame).ok());
     black_box(
@@ -33,10 +38,10 @@ pub fn fuzz_peer_frame(frame: &Bytes) {
     black_box(wire::decode_transfer(frame));
     black_box(wire::decode_append_result(frame));
     // A large entry payload arrives as a frame of its own.
-    black_box(proposals_of(frame));
+    decode_proposals(frame);
     let append = decode(frame).and_then(|header| wire::decode_append(header, Vec::new()));
     for entry in append.iter().flat_map(|append| &append.entries) {
-        black_box(proposals_of(&encode_payload(&entry.payload)));
+        decode_proposals(&encode_payload(&entry.payload));
     }
     let begin = decode::<wire::SnapshotChunk>(frame).and_then(|chunk| chunk.begin);
     black_box(begin.as_ref().map(wire::decode_snapshot_begin));

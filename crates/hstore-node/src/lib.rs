@@ -25,7 +25,6 @@ mod cluster_time;
 mod concurrency;
 mod config;
 mod damage;
-mod deprecated;
 mod env;
 mod error;
 mod fuzz;
@@ -53,16 +52,12 @@ mod trace;
 mod watch;
 
 pub use client::ClientId;
-#[doc(hidden)]
 pub use cluster_time::{ClusterTime, add_clock_to_note};
-#[doc(hidden)]
 pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, NodeOptions, ResponseLimits};
 pub use damage::Damage;
-#[doc(hidden)]
 pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement, would_keep_its_vote};
-pub use deprecated::*;
 pub use env::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, FRAME_BYTES_MAX, FRAMES_IN_FLIGHT_MAX,
     Gate, Hello, HelloError, InlineExecutors, Job, PeerAddress, Transport, TransportError,
@@ -70,34 +65,25 @@ pub use env::{
 };
 pub use error::{AcceptError, Halt, NodeError, StartError, StopReason};
 pub use fuzz::fuzz_peer_frame;
-#[doc(hidden)]
 pub use hstore_storage::store::{Selection, TimeRefusal};
 pub use identity::{Identity, IdentityError, Stage};
 pub use local_member::EffectiveSettings;
-#[doc(hidden)]
 pub use membership::departure::Leaving;
-#[doc(hidden)]
 pub use membership::priority::LeaderPriorities;
-#[doc(hidden)]
 pub use memory_plan::MemoryPlan;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
-#[doc(hidden)]
 pub use node::{ChangePage, ChangeQuery, List};
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
-#[doc(hidden)]
 pub use raft::{FOLLOWER_COMMIT, entry_times, is_vote_outdated};
 pub use raft::{
     Replay, ReplayError, ReplayTarget, encoded_proposals, remove_keys, without_signing_keys,
 };
 pub use read::response_budget::ResponsePermit;
 pub use repair::{RepairConfig, SET_ASIDE_PREFIXES, ScrubStatus, record_etcd_wal_dir};
-#[doc(hidden)]
 pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;
-#[doc(hidden)]
 pub use shared::upgrade::UpgradeStatus;
-#[doc(hidden)]
 pub use status::SlowLink;
 pub use status::{
     Allocation, Consistency, Header, JoinProgress, LeaderState, Lease, MemberReport, MemberStatus,

@@ -22,9 +22,7 @@ pub(crate) const PROPOSAL_BYTES_BASE: usize = 8 * MIB;
 const REQUEST_BYTES_MAX: usize = 32 * MIB;
 
 /// The limits that follow from a node's memory. Sizes are in bytes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemoryPlan {
     memory: usize,
     /// Keys, revisions and leases.

@@ -12,7 +12,6 @@ use hstore_core::version::ClusterVersion;
 const UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
 
 /// The value of the setting `rollback-window`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowLength {
     /// The window ends after this running time.

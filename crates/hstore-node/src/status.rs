@@ -259,7 +259,6 @@ pub(crate) enum Recovered {
 }
 
 /// A member that is behind, and receives less than clients write.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowLink {
     /// The member's name.

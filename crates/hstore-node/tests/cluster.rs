@@ -357,7 +357,7 @@ async fn large_entry_is_replicated_over_a_slow_link() {
         ..Network::default()
     };
     let (_hosts, nodes) = cluster_on(network, 3).await;
-    let put = hstore_core::proposal::Command::Put(fairness::put(0, vec![0; 7 << 20]));
+    let put = hstore_core::command::Command::Put(fairness::put(0, vec![0; 7 << 20]));
     fairness::submit(&nodes[1], "writer", put)
         .await
         .result

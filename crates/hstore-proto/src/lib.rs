@@ -6,7 +6,6 @@
 //! - Errors are mapped to gRPC statuses only in [`status`].
 
 pub mod convert;
-mod deprecated;
 pub mod metadata;
 mod secret;
 pub mod status;

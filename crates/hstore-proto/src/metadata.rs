@@ -25,7 +25,6 @@ pub const CLUSTER: &str = "hstore-cluster";
 pub const MEMBER: &str = "hstore-member";
 
 /// Error metadata: present if the usual explanation of the error code does not apply.
-#[doc(hidden)]
 pub const SPECIFIC: &str = "hstore-specific";
 
 /// Snapshot request metadata: `hstore` or `etcd`, which overrides the node's `snapshot-format`.
@@ -51,7 +50,6 @@ pub const FORMATION: &str = "hstore-formation-bin";
 
 /// Metadata of a gRPC health check that asks for the result of `/health`. The response has it, with
 /// the reason, if that fails.
-#[doc(hidden)]
 pub const HEALTH: &str = "hstore-health-bin";
 
 /// Request metadata from etcd clients: fail immediately if there is no leader.

@@ -12,13 +12,12 @@
 use std::fmt::{Display, Write as _};
 
 use hstore_core::error::ErrorCode;
-use hstore_core::reply::Refusal;
+use hstore_core::outcome::Refusal;
 use hstore_core::validate::Violation;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
 use crate::convert::request::RequestError;
-pub use crate::deprecated::in_status::*;
 use crate::metadata;
 
 /// Longer details are truncated because header sizes are limited.
@@ -253,7 +252,6 @@ pub fn failure_as(code: ErrorCode, grpc: Code, text: &'static str, cause: impl D
 }
 
 /// Builds the status for a request that has reached a node other than the intended one.
-#[doc(hidden)]
 pub fn other_member(cause: impl Display) -> Status {
     let detail = format!(
         "{cause}, so nothing was done. If the member is running, use its own host, or make it \
@@ -307,11 +305,6 @@ pub fn refused(refusal: &Refusal) -> Status {
     let subcode = MetadataValue::from_static(subcode);
     status.metadata_mut().insert(metadata::SUBCODE, subcode);
     status
-}
-
-/// Like [`refused`], for the refusal type that reads return.
-pub fn refused_command(refusal: &hstore_core::outcome::Refusal) -> Status {
-    refused(&refusal.clone().into())
 }
 
 /// Returns the subcode of a status that [`refused`] built, if it has one.

@@ -370,7 +370,6 @@ pub fn read_identity(data: &Path) -> Result<Option<Identity>, CommandError> {
 }
 
 /// Returns whether `data` has files that only a member writes, so that it must have an identity.
-#[doc(hidden)]
 pub fn has_member_files(data: &Path) -> bool {
     let has = |dir: &str, matches: fn(&str) -> bool| {
         let names = OsDisk::new().list(&data.join(dir)).unwrap_or_default();
@@ -384,7 +383,6 @@ pub fn has_member_files(data: &Path) -> bool {
 }
 
 /// Returns the remedies for damage that the node in `data` cannot repair.
-#[doc(hidden)]
 pub fn damage_hint(data: &Path) -> String {
     format!(
         "all data files were kept. If the other members are running, join with an empty data \

@@ -13,7 +13,6 @@ mod open_file_limit;
 pub mod owner;
 mod panics;
 pub mod peer;
-#[doc(hidden)]
 pub mod platform;
 mod pressure;
 pub mod random;
@@ -30,7 +29,6 @@ pub use executors::ThreadExecutors;
 pub use open_file_limit::raise_open_file_limit;
 pub use panics::{FatalReport, abort_on_panic, set_failure_source};
 pub use pressure::adapt_failover;
-#[doc(hidden)]
 pub use signals::survive_file_size_limit;
 pub use signals::{Signals, kill_self};
 pub use start_record::StartRecord;

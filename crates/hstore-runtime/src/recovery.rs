@@ -28,7 +28,6 @@ const STAGING: &str = "recover.tmp";
 const READY: &str = "recover.ready";
 const IDENTITY: &str = "identity";
 /// Lists the members that this node was before each recovery (docs/formats.md).
-#[doc(hidden)]
 pub const PREDECESSORS: MirroredFile = MirroredFile {
     name: "predecessors",
     is_valid: |bytes| decode(&String::from_utf8_lossy(bytes)).is_some(),

@@ -48,7 +48,6 @@ impl Signals {
 
 /// Makes a write beyond the limit on file sizes fail. By default, it would end the process, even if
 /// only the log has reached that limit.
-#[doc(hidden)]
 pub fn survive_file_size_limit() {
     let is_exceeded = std::sync::Arc::default();
     let _best_effort = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, is_exceeded);

@@ -89,11 +89,9 @@ impl StartRecord {
     pub const FILE: &str = "settings.toml";
 
     /// The name of its second copy.
-    #[doc(hidden)]
     pub const COPY: &str = "settings.toml.copy";
 
     /// The file with its second copy.
-    #[doc(hidden)]
     pub const MIRRORED: MirroredFile = MirroredFile {
         name: Self::FILE,
         is_valid: |bytes| Stored::parse(bytes).is_ok(),

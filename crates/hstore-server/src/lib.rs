@@ -8,8 +8,6 @@
 mod arenas;
 mod args;
 mod commands;
-mod deprecated;
-pub mod listener;
 mod ports;
 mod reach;
 mod render;
@@ -24,7 +22,6 @@ use hstore_term::{CommandError, Exit, arguments, command_error, output, sink};
 
 use args::{Cli, CliCommand};
 use commands::etcd_mode;
-pub use deprecated::*;
 
 // Injected bugs may only be compiled into the simulator.
 const _: () = assert!(!hstore_core::injected_bugs::BUILT_IN);

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
-pub use crate::deprecated::in_backup::*;
 use crate::disk::{Disk, File, OpenMode};
 use crate::snapshot::{self, SnapshotError, SnapshotHeader, SnapshotReader};
 

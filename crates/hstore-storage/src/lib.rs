@@ -8,7 +8,6 @@
 pub mod backup;
 mod blocks;
 mod cache;
-mod deprecated;
 pub mod disk;
 pub mod engine;
 mod index;

@@ -15,13 +15,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::codec::Batch;
-use hstore_core::command::Put;
+use hstore_core::command::{Command, Proposal, Put};
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, NodeId, Revision, Term};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::outcome::Outcome;
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
-use hstore_core::reply::Outcome;
 
 use crate::blocks::{Block, Body, PackedBlock, Packer};
 use crate::cache::Cache;
@@ -234,7 +233,7 @@ fn outcome_code() -> Work {
     let store = store();
     let item = ApplyItem::Batch(entry(0).encode());
     let proposal = put(0).encode();
-    let outcomes = store.apply_entry(log_id(0), item).expect(IN_MEMORY);
+    let outcomes = store.apply(log_id(0), item).expect(IN_MEMORY);
     repeat(move || {
         let bytes = black_box(&outcomes[0]).encode();
         black_box(Outcome::decode(bytes, &proposal)).expect(IN_MEMORY);
@@ -401,7 +400,7 @@ fn apply_put() -> Work {
         while pending >= BATCH {
             pending -= BATCH;
             let entry = entries[(next % ENTRIES) as usize].clone();
-            let applied = store.apply_entry(log_id(next), ApplyItem::Batch(entry));
+            let applied = store.apply(log_id(next), ApplyItem::Batch(entry));
             black_box(applied).expect(IN_MEMORY);
             next += 1;
             if store.needs_flush() {
@@ -416,7 +415,7 @@ fn full_store() -> Store {
     let store = store();
     for n in 0..ENTRIES {
         let entry = entry(n * BATCH).encode();
-        let applied = store.apply_entry(log_id(n), ApplyItem::Batch(entry));
+        let applied = store.apply(log_id(n), ApplyItem::Batch(entry));
         applied.expect(IN_MEMORY);
     }
     store

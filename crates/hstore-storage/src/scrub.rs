@@ -7,8 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::disk::is_unreadable;
-use crate::disk::{Disk, OpenMode, SYNC_BYTES};
+use crate::disk::{Disk, OpenMode, SYNC_BYTES, is_unreadable};
 use crate::snapshot::{SnapshotError, SnapshotReader};
 
 /// The approximate number of bytes that one step verifies.
@@ -32,7 +31,6 @@ pub trait Scrub: Send {
 
 /// The reason a step of a [`Scrub`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ScrubError {
     /// Stored data is corrupt, missing or unreadable.
     #[error("{message}")]

@@ -4,7 +4,6 @@
 
 pub mod arguments;
 pub mod decode;
-mod deprecated;
 mod error;
 pub mod escape;
 mod exit;
@@ -12,18 +11,14 @@ pub mod output;
 pub mod phrase;
 pub mod progress;
 pub mod prompt;
-#[doc(hidden)]
 pub mod sink;
 mod table;
 pub mod text;
-#[doc(hidden)]
 pub mod timestamp;
 pub mod units;
-#[doc(hidden)]
 pub mod yaml;
 mod zone;
 
-#[doc(hidden)]
 pub use hstore_net::{clock, platform};
 
 pub use error::{CommandError, IoContext};

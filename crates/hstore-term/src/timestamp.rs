@@ -18,7 +18,6 @@ const DAY_US: u64 = 86_400_000_000;
 
 /// The reason why a text is not a point in time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TimestampError {
     /// The text has no known format, or is not a valid date since 1970.
     #[error("expected a time such as 2030-05-17T14:30:00Z, 'yesterday 16:30', 15:41 or '10m ago'")]

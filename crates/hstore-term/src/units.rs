@@ -107,7 +107,6 @@ pub fn duration_arg(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a revision from `min` on. It may have the thousands separators that the dashboard shows.
-#[doc(hidden)]
 pub fn revision_arg(text: &str, min: i64) -> Result<i64, String> {
     let mut groups = text.split(',');
     let is_grouped = groups.next().is_some_and(|it| (1..=3).contains(&it.len()))

@@ -43,7 +43,6 @@ pub struct Caller {
     /// The key of its login tokens, if the node uses JSON Web Tokens.
     pub jwt_key: Option<Arc<crate::JwtKey>>,
     /// Whether it has no access while authentication is disabled, unless it is a peer.
-    #[doc(hidden)]
     pub requires_auth: bool,
     /// Set if the caller may manage the node only as the user who runs it, or as root, while
     /// authentication is disabled.

@@ -55,7 +55,6 @@ enum Algorithm {
 /// The reason that a [`JwtKey`] cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
-#[non_exhaustive]
 pub enum JwtKeyError {
     #[error("{0:?} is not a signing method; use EdDSA, or RS, PS, ES or HS with 256, 384 or 512")]
     Method(String),

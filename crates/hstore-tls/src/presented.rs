@@ -18,7 +18,6 @@ tokio::task_local! {
 
 /// A client's certificate, which may be forged.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Presented(Vec<u8>);
 
 impl Presented {

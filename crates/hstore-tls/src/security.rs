@@ -21,10 +21,9 @@ use hstore_proto::hstore::v1::CertificateInfo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::Acceptor;
-use tokio_rustls::rustls::{CertificateError, Error};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::authority::credential_id;
@@ -77,7 +76,6 @@ pub struct Security {
     /// The key of the callers' login tokens, if the node uses JSON Web Tokens.
     pub jwt_key: Option<Arc<crate::JwtKey>>,
     /// Whether clients are refused while authentication is disabled.
-    #[doc(hidden)]
     pub requires_auth: bool,
     /// Whether callers without a certificate get a [`Caller::owner_check`].
     pub checks_owner: bool,

@@ -322,7 +322,6 @@ impl Trust {
     }
 
     /// Records the user who created the token with this ID.
-    #[doc(hidden)]
     pub fn set_token_creator(&mut self, id: &str, user: &str) {
         if let Some(token) = self
             .tokens
@@ -334,7 +333,6 @@ impl Trust {
     }
 
     /// Returns the user who created the token with this ID, or nothing if that is unknown.
-    #[doc(hidden)]
     pub fn token_creator(&self, id: &str) -> &str {
         let token = self.tokens.iter().find(|token| id_of(&token.hash) == id);
         token.map_or("", |token| &token.created_by)

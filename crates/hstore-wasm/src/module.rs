@@ -26,7 +26,6 @@ const MAGIC: &[u8] = b"\0asm";
 
 /// The reason why a module cannot be used as a change function.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoadError {
     /// The module exceeds [`MODULE_BYTES_MAX`].
     #[error(
@@ -87,7 +86,6 @@ pub enum LoadError {
         "the module has {count} {items}, and the limit is {max}; \
          build it with optimization, or simplify it"
     )]
-    #[non_exhaustive]
     TooMany {
         /// The kind of item.
         items: &'static str,

@@ -7,7 +7,6 @@
 use hstore_core::outcome::Reply;
 use hstore_core::record::Meta;
 
-pub use crate::deprecated::in_brute::*;
 use crate::history::{Call, History, Operation, Outcome};
 use crate::model::{Model, edit_records};
 use crate::witness::same_reply;

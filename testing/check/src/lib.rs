@@ -35,7 +35,4 @@ pub mod violation;
 pub mod watch;
 pub mod witness;
 
-mod deprecated;
 mod display;
-
-pub use deprecated::*;

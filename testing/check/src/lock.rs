@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hstore_core::id::Revision;
 
-pub use crate::deprecated::in_lock::*;
 use crate::display::quoted;
 pub use crate::history::Grant;
 use crate::history::{self, History, LogEntry};

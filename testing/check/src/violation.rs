@@ -9,7 +9,6 @@ use std::fmt;
 
 use hstore_core::id::Revision;
 
-pub use crate::deprecated::in_violation::*;
 use crate::history::{OperationId, WatchId};
 
 /// Maximum violations stored in full. A single bug can cause millions.

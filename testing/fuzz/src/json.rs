@@ -8,10 +8,10 @@
 use arbitrary::{Arbitrary, Unstructured};
 use hstore_core::auth::Principal;
 use hstore_core::change::{Change, ChangeCommand, ChangeReply, Function, Query};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::LogIndex;
 use hstore_core::machine::Machine;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::Reply;
+use hstore_core::outcome::Reply;
 use hstore_core::testing::MemoryView;
 use serde_json::{Value, json};
 
@@ -114,7 +114,7 @@ pub fn run(input: &Input) -> bool {
         }));
         let encoded = Proposal::new(Principal::Nobody, command).encode();
         index += 1;
-        let Ok(outcome) = machine.apply_proposal(&mut view, LogIndex(index), &encoded);
+        let Ok(outcome) = machine.apply(&mut view, LogIndex(index), &encoded);
         match outcome.result.unwrap() {
             Reply::Change(ChangeReply::Done { result, .. }) => Some(result),
             _failed => None,

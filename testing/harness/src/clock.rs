@@ -13,7 +13,6 @@ pub fn compile_shim(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Compiles C source to a shared library in `dir`, and returns its path.
-#[doc(hidden)]
 pub fn compile_library(dir: &Path, name: &str, source: &str) -> Result<PathBuf> {
     std::fs::write(dir.join(format!("{name}.c")), source)?;
     let arguments = format!("-O2 -shared -fPIC -o {name}.so {name}.c -ldl");

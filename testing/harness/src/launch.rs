@@ -49,7 +49,6 @@ pub fn hstore(command: &mut Command, name: &str, data: &Path, addresses: &Addres
 }
 
 /// Starts an etcd cluster of one member for a test, without waiting for it.
-#[doc(hidden)]
 pub fn start_etcd(
     command: &mut Command,
     data: &Path,

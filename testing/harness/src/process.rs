@@ -74,7 +74,6 @@ impl Process {
     }
 
     /// Waits until the output contains `text`. Fails after `limit` or if the process exits first.
-    #[doc(hidden)]
     pub fn wait_for_output(&mut self, text: &str, limit: Duration) -> Result<()> {
         poll(&format!("the output contains {text:?}"), limit, || {
             (self.has_exited() || self.output().contains(text)).then_some(())
@@ -92,20 +91,17 @@ impl Process {
     }
 
     /// Returns whether this hstore node has started to serve.
-    #[doc(hidden)]
     pub fn is_ready(&self) -> bool {
         self.output().contains(BANNER)
     }
 
     /// Waits until this hstore node serves. Panics on a timeout or if it exits first.
-    #[doc(hidden)]
     #[track_caller]
     pub fn await_ready(&mut self) {
         self.await_output(BANNER);
     }
 
     /// Suspends or resumes the process.
-    #[doc(hidden)]
     pub fn set_paused(&self, is_paused: bool) -> Result<()> {
         self.signal(if is_paused {
             Signal::STOP
@@ -115,7 +111,6 @@ impl Process {
     }
 
     /// Sends SIGTERM, and kills the process after `limit`. Returns whether it exited in time.
-    #[doc(hidden)]
     pub async fn stop_within(&mut self, limit: Duration) -> Result<bool> {
         self.signal(Signal::TERM)?;
         let has_exited = self.exits_within(limit).await;
@@ -124,7 +119,6 @@ impl Process {
     }
 
     /// Sends SIGTERM, and waits for the exit code. Panics on a timeout.
-    #[doc(hidden)]
     #[track_caller]
     pub fn await_stop(&mut self) -> i32 {
         self.signal(Signal::TERM).expect("the process is running");

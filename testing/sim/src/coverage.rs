@@ -12,7 +12,6 @@ pub type Coverage = BTreeMap<String, Count>;
 
 /// The results of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Count {
     /// The results that could not be verified.
     pub unchecked: u64,

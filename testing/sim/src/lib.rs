@@ -10,7 +10,6 @@
 
 pub mod content;
 pub mod coverage;
-mod deprecated;
 mod drill;
 pub mod impostor;
 pub mod invariants;
@@ -25,10 +24,7 @@ mod repair;
 pub mod report;
 pub mod run;
 pub mod scenario;
-#[doc(hidden)]
 pub mod tail;
 pub mod trace;
 pub mod workload;
 pub mod world;
-
-pub use deprecated::*;

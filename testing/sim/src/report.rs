@@ -20,7 +20,6 @@ pub enum Verdict {
 
 /// A report with the counts of unchecked results. Its JSON is a superset of that of [`Report`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FullReport {
     /// The verdict and statistics.
     #[serde(flatten)]
@@ -28,7 +27,6 @@ pub struct FullReport {
     /// The results that the checks could not verify.
     pub coverage: Coverage,
     /// The requests that learners served in the fault phase, and the role changes between requests.
-    #[doc(hidden)]
     #[serde(default)]
     pub learners: BTreeMap<String, u64>,
 }

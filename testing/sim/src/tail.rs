@@ -6,7 +6,6 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// The distribution of an added delay.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
     /// Exponential, with this mean.

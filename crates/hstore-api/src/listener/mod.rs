@@ -71,8 +71,7 @@ pub struct Api {
 
 impl Api {
     /// Creates the services. `connections_max` covers all client listeners together.
-    #[doc(hidden)]
-    pub fn with_config(context: ApiContext, options: ApiConfig, connections_max: usize) -> Api {
+    pub fn new(context: ApiContext, options: ApiConfig, connections_max: usize) -> Api {
         let history = Arc::new(StatsHistory::default());
         Api {
             node: context.node.clone(),
@@ -158,7 +157,6 @@ impl Api {
 
     /// Like [`enable_authentication`](crate::enable_authentication), and gives root `password`. Once
     /// authentication is enabled, root keeps any password that it has.
-    #[doc(hidden)]
     pub async fn set_up_authentication(
         &self,
         password: Option<hstore_core::auth::PasswordHash>,
@@ -244,7 +242,7 @@ pub fn serve_clients(
     connections_max: usize,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let api = Api::new(api, crate::ApiOptions::default(), connections_max);
+    let api = Api::new(api, ApiConfig::default(), connections_max);
     let serving = api.serve_clients(listener, Port::Client, shutdown);
     let background = api.run_background();
     async move {

@@ -46,8 +46,7 @@ pub struct StandbyApi(Arc<StoppedNode>);
 
 impl StandbyApi {
     /// Copies the identity, members and users of a node that is about to stop.
-    #[doc(hidden)]
-    pub fn with_config(
+    pub fn new(
         node: &Node,
         settings: &StartSettings,
         config: &ApiConfig,

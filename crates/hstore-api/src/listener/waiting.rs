@@ -64,7 +64,6 @@ impl WaitingApi {
     }
 
     /// Sets the host names for `/metrics`, the audit log, the timeouts and the allowed origins.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_guards(mut self, hosts: HostGuard, config: ApiConfig) -> WaitingApi {
         self.port.hosts = Arc::new(hosts);

@@ -14,10 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
 use hstore_core::auth::{Auth, Principal};
-use hstore_core::command::RequestId;
+use hstore_core::command::{Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
-use hstore_core::proposal::Proposal;
 use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
 use hstore_node::{Node, NodeError};
@@ -200,9 +199,8 @@ fn digest(secret: &[u8], parts: &[&[u8]]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use hstore_core::command::Put;
+    use hstore_core::command::{Command, Put};
     use hstore_core::limits::Limits;
-    use hstore_core::proposal::Command;
     use hstore_proto::hstore::v1::change_request::Function;
 
     use super::*;

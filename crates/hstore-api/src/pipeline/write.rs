@@ -5,12 +5,11 @@
 use futures::FutureExt as _;
 use hstore_core::auth::CredentialsCommand;
 use hstore_core::change::{Change, ChangeFailure, Changed};
-use hstore_core::command::RequestId;
+use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::write_options::WriteOptions;
 use hstore_node::{ClaimWriter, Header, Node, NodeError};
 use hstore_proto::status;

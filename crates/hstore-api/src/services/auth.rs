@@ -9,15 +9,14 @@ use hstore_core::auth::{
     Auth as State, AuthCommand, AuthRefusal, Identity, PasswordHash, Permission, Principal,
     ROOT_ROLE, TokenKey,
 };
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::outcome::Reply;
 use hstore_core::validate;
 use hstore_core::version::ClusterVersion;
 use hstore_etcd_snapshot::password as bcrypt;
 use hstore_node::Node;
-use hstore_proto::authpb;
 use hstore_proto::convert::{keys, permission};
 use hstore_proto::etcdserverpb::auth_server::Auth;
 use hstore_proto::etcdserverpb::{
@@ -32,7 +31,7 @@ use hstore_proto::etcdserverpb::{
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use hstore_proto::status;
+use hstore_proto::{authpb, status};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;

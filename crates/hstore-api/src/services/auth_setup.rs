@@ -7,8 +7,8 @@
 use hstore_core::auth::{
     AuthCommand, Identity, PasswordHash, Principal, Proof, ROOT_USER, TokenKey,
 };
+use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
 use hstore_node::{Node, NodeError};
 use tokio::time::Instant;

@@ -40,7 +40,7 @@ impl ElectionService {
     /// Validates an election name against the limits that apply to its candidates' keys.
     fn check_name(&self, name: &Bytes) -> Result<(), Status> {
         let claim = Claim {
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             name: name.clone(),
             lease: hstore_node::ClaimLease::Named(0),
             kind: ClaimKind::Lock,
@@ -60,7 +60,7 @@ implement!(
             let reservation = request_reservation(&request);
             let CampaignRequest { name, lease, value } = request.into_inner();
             let claim = Claim {
-                author: call.principal.clone(),
+                principal: call.principal.clone(),
                 name: name.clone(),
                 lease: claim_lease(lease),
                 kind: ClaimKind::Campaign(value),

@@ -2,11 +2,9 @@
 
 use futures::{StreamExt as _, stream};
 use hstore_core::auth::Principal;
-use hstore_core::command::{GrantLease, RequestId};
+use hstore_core::command::{Command, GrantLease, RequestId};
 use hstore_core::error::ErrorCode;
-use hstore_core::outcome::LeaseReply;
-use hstore_core::proposal::Command;
-use hstore_core::reply::{Refusal, Reply};
+use hstore_core::outcome::{LeaseReply, Refusal, Reply};
 use hstore_core::validate;
 use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
@@ -22,8 +20,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::chunked;
-use super::render;
+use super::{chunked, render};
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::errors::{invalid_request, node_error};
 use crate::memory::{Charge, FAST_CALL_BYTES, Purpose};
@@ -196,7 +193,7 @@ async fn keep_alive(
     lease: i64,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let renewed = node
-        .keep_lease_alive(&call.principal, lease, call.deadline)
+        .renew_lease(&call.principal, lease, call.deadline)
         .await;
     let (header, outcome) = renewed.map_err(proposal_failed)?;
     let ttl = match outcome.result {

@@ -64,7 +64,6 @@ pub trait Lifecycle: Send + Sync {
 
     /// Returns the state of a takeover from etcd that is unfinished or has left a problem. Requests
     /// call this, so it must not block.
-    #[doc(hidden)]
     fn takeover(&self) -> Option<Takeover> {
         None
     }

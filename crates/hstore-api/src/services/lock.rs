@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::command::Delete;
+use hstore_core::command::{Command, Delete};
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Refusal;
+use hstore_core::outcome::Refusal;
 use hstore_core::validate;
 use hstore_node::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Node};
 use hstore_proto::status;
@@ -39,7 +38,7 @@ implement!(
             let reservation = request_reservation(&request);
             let LockRequest { name, lease } = request.into_inner();
             let claim = Claim {
-                author: call.principal.clone(),
+                principal: call.principal.clone(),
                 name,
                 lease: claim_lease(lease),
                 kind: ClaimKind::Lock,

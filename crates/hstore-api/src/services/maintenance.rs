@@ -51,7 +51,7 @@ impl MaintenanceService {
     ) -> Result<(Option<ResponseHeader>, KeyHash), Status> {
         let result = self.node.hash(revision, call.deadline).await;
         let (header, result) = result.map_err(node_error)?;
-        let mut hash = result.map_err(|refusal| status::refused_command(&refusal))?;
+        let mut hash = result.map_err(|refusal| status::refused(&refusal))?;
         if hash.hash == 0 {
             hash.hash = EMPTY_HASH;
         }

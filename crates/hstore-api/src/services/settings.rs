@@ -51,13 +51,6 @@ pub struct StartSettings {
     values: Vec<StartSetting>,
     /// The node's memory limit, or `None` if unlimited.
     pub(crate) memory_bytes: Option<u64>,
-    /// A limit on the concurrent calls of each client connection, and of the whole JSON gateway.
-    pub streams_max: Option<u32>,
-    /// Like `streams_max`, these fields are only converted to an `ApiConfig`.
-    pub(crate) token_lifetime: Option<Duration>,
-    pub(crate) token_idle_timeout: Option<Duration>,
-    /// The directory and the size limit of the audit log.
-    pub(crate) audit_log: Option<(PathBuf, u64)>,
 }
 
 impl StartSettings {
@@ -71,7 +64,7 @@ impl StartSettings {
             keys,
             values,
             memory_bytes,
-            ..StartSettings::default()
+            descriptions: Vec::new(),
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use hstore_client::{Connector, Tls};
 use hstore_core::auth::{CredentialsCommand, Principal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::NodeId;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_tls::{NodeNames, Port, Protocol, Security, SharedSecret, TlsMode, Trust};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ pub(crate) async fn secure_world(mode: TlsMode) -> SecureWorld {
         ..ApiConfig::default()
     };
     set_trust(&options.security, &trust, NodeId(1));
-    let api = Api::with_config(context, options.clone(), 64);
+    let api = Api::new(context, options.clone(), 64);
     let never = CancellationToken::new;
     tokio::spawn(api.serve_clients(clients, Port::Client, never()));
     let (peers, peer_address) = bind().await;

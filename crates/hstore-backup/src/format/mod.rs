@@ -33,7 +33,6 @@ pub const SEGMENT_BYTES_MAX: u64 = 320 << 20;
 
 /// The reason why an object cannot be decoded. The message continues a sentence about the object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum FormatError {
     /// The object does not start with the expected magic bytes.
     #[error("is not an hstore backup object")]

@@ -39,7 +39,6 @@ pub struct SegmentName {
 
 /// The name of an object, relative to the root of the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ObjectName {
     /// A snapshot.
     Snapshot(SnapshotName),

@@ -74,7 +74,7 @@ impl KeysAt {
         let mut rest = Some(KeyRange::prefix(&Bytes::copy_from_slice(prefix)));
         std::iter::from_fn(move || {
             let request = PageRequest {
-                author: Principal::Node,
+                principal: Principal::Node,
                 keys: rest.take()?,
                 revision: self.revision,
                 keys_max: PAGE_KEYS_MAX,

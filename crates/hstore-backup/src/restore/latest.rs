@@ -2,9 +2,9 @@
 //! later protections unnoticed.
 
 use futures::StreamExt as _;
+use hstore_core::command::Command;
 use hstore_core::id::ClusterId;
 use hstore_core::machine::Machine;
-use hstore_core::proposal::Command;
 use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::wal::LogEntry;

@@ -14,7 +14,6 @@ use crate::format::{Point, SnapshotName};
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestorePoint {
     /// The newest state.
     Latest,
@@ -139,7 +138,6 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the backup that the plan reads.
-    #[doc(hidden)]
     pub fn catalog(&self) -> &'a Catalog {
         self.catalog
     }

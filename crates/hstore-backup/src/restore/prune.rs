@@ -22,7 +22,6 @@ const HEAD_INTERVAL_MAX: Duration = Duration::from_secs(6);
 /// The most deletions in flight.
 const DELETES_MAX: usize = 16;
 
-#[doc(hidden)]
 impl Archive {
     /// Fails if one of `clusters` is still writing to the archive. Takes a few seconds.
     pub async fn check_stopped(&self, clusters: &[ClusterId]) -> Result<(), CommandError> {

@@ -24,14 +24,13 @@ use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::Target;
 use crate::catalog::{Catalog, Object};
 use crate::format::{
     EncryptedSegment, FormatError, Head, ObjectName, Point, SEGMENT_BYTES_MAX, Segment,
     SegmentName, SnapshotName, decode_chained, divergence_marker,
 };
-use crate::lineage;
 use crate::reason::printable;
+use crate::{Target, lineage};
 
 /// The number of concurrent reads, which hide the latency of an object store.
 const READS_MAX: usize = 8;
@@ -101,7 +100,6 @@ impl Archive {
     }
 
     /// Returns the cluster that has replaced that of `catalog`, if the archive has its backup.
-    #[doc(hidden)]
     pub fn successor_of(&self, catalog: &Catalog) -> Option<ClusterId> {
         let successors = self.catalogs.iter().filter(|it| it.has_replaced(catalog));
         let nearest = successors.min_by_key(|it| it.ancestors.len());

@@ -50,7 +50,6 @@ struct Source<'a> {
 
 /// A summary of a restored state.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Restored {
     /// The cluster that the state came from.
     pub former_cluster: ClusterId,

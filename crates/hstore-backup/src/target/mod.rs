@@ -23,7 +23,6 @@ use object_store::{ObjectStore, RetryConfig};
 
 /// An error opening a backup's location.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TargetError {
     /// The text is neither a path nor a valid URL.
     #[error("invalid backup location: {0}")]

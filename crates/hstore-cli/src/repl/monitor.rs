@@ -86,7 +86,7 @@ fn prompt(description: Option<&ClusterDescription>) -> (String, String) {
         Health::Healthy { .. } if !cluster.alarms.is_empty() => (" alarm".to_owned(), "33"),
         Health::Healthy { .. } => (String::new(), "32"),
         Health::Degraded { up, total } => (format!(" {up}/{total}"), "33"),
-        _no_quorum => (" no quorum".to_owned(), "31"),
+        Health::NoQuorum { .. } => (" no quorum".to_owned(), "31"),
     };
     let name = &cluster.cluster_name;
     (

@@ -77,7 +77,7 @@ fn describe_health(cluster: &ClusterDescription) -> String {
     let health = nodes::headline(cluster);
     match nodes::health(cluster) {
         Health::Healthy { .. } | Health::Degraded { .. } => format!("the cluster is {health}"),
-        _no_quorum => format!("the cluster has {health}"),
+        Health::NoQuorum { .. } => format!("the cluster has {health}"),
     }
 }
 

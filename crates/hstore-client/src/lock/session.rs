@@ -102,7 +102,6 @@ impl Session {
     }
 
     /// Like [`Session::lost`], but returns as soon as only `margin` of the TTL is left.
-    #[doc(hidden)]
     pub async fn expires_within(&self, margin: Duration) {
         let left = || (*self.expiry.borrow())?.checked_duration_since(Instant::now() + margin);
         while let Some(left) = left().filter(|left| !left.is_zero()) {

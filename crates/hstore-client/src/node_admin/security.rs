@@ -38,7 +38,6 @@ impl AdminClient {
     }
 
     /// Like [`AdminClient::probe`], but also returns the encoded state of a takeover, if there is one.
-    #[doc(hidden)]
     pub async fn probe_takeover(&self) -> Result<(v1::ProbeResponse, Option<Bytes>)> {
         let request = self.timed(v1::ProbeRequest {}, self.rpc_timeout);
         self.call(crate::takeover::probe(self.channel.clone(), request))
@@ -106,7 +105,6 @@ impl AdminClient {
     }
 
     /// Lists the valid join tokens with their creators.
-    #[doc(hidden)]
     pub async fn join_tokens(&self) -> Result<Vec<v1::JoinTokenEntry>> {
         let request = v1::ListJoinTokensRequest {};
         Ok(rpc!(self, JoinTokensClient::list_join_tokens(request))?.tokens)
@@ -154,11 +152,9 @@ impl AdminClient {
     }
 
     /// The metadata that limits a list of credentials to those of the current CA.
-    #[doc(hidden)]
     pub const CURRENT_CA_ONLY: &str = "hstore-current-ca-only";
 
     /// Lists the credentials that outlast the CA's rotation. A node before 0.4.0 lists all.
-    #[doc(hidden)]
     pub async fn credentials_of_current_ca(&self) -> Result<Vec<v1::CredentialInfo>> {
         let mut request = self.timed(v1::ListCredentialsRequest {}, self.rpc_timeout);
         request

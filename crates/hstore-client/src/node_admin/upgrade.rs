@@ -7,7 +7,6 @@ use super::{AdminClient, CHANGE_TIMEOUT, Result};
 
 impl AdminClient {
     /// Returns the state of the cluster's upgrade.
-    #[doc(hidden)]
     pub async fn upgrade_status(&self) -> Result<v1::UpgradeStatus> {
         let mut client = UpgradeClient::new(self.channel.clone());
         let request = self.timed(v1::GetUpgradeRequest {}, self.rpc_timeout);
@@ -15,7 +14,6 @@ impl AdminClient {
     }
 
     /// Ends the rollback window.
-    #[doc(hidden)]
     pub async fn finish_upgrade(&self) -> Result<v1::UpgradeStatus> {
         let mut client = UpgradeClient::new(self.channel.clone());
         let request = self.timed(v1::FinishUpgradeRequest {}, CHANGE_TIMEOUT);

@@ -20,7 +20,6 @@ use crate::member::{MemberRef, client_urls};
 use crate::v1::ClusterDescription;
 use crate::{Address, Client, Error, ErrorCode};
 
-#[doc(hidden)]
 impl Client {
     /// Returns the ID and the name of the cluster. All later requests are bound to it.
     pub async fn cluster_identity(&self) -> Result<(ClusterId, String), Error> {

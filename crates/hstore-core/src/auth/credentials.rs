@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Auth, AuthRefusal, Identity, ROOT_USER, TokenKey, User};
 use crate::id::AuthRevision;
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 
 /// The highest ID of a credential. The lowest is 1.
 pub const CREDENTIAL_ID_MAX: u64 = (1 << 61) - 1;
@@ -29,7 +29,6 @@ const PASSWORD_BITS: u64 = 0b110 << 61;
 /// How a user proved its identity. [`Identity::revision`] holds it, in values that no real auth
 /// revision reaches and that earlier releases accept as current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Proof {
     /// The user's own password, at this auth revision.
     Password(AuthRevision),
@@ -71,7 +70,6 @@ impl Identity {
 
 /// The record of an issued certificate and its password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Credential {
     /// The serial number of the certificate, from 1 to [`CREDENTIAL_ID_MAX`].
     pub id: u64,
@@ -118,7 +116,6 @@ impl fmt::Debug for PasswordDigest {
 
 /// A command that issues or revokes credentials, or replaces the signing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CredentialsCommand {
     /// Lists a credential, and removes those of all users that had expired when it was issued.
     Add {

@@ -15,7 +15,6 @@ use crate::error::ErrorCode;
 use crate::id::AuthRevision;
 use crate::key::KeyRange;
 
-pub use crate::deprecated::in_auth::*;
 pub use credentials::{CREDENTIAL_ID_MAX, Credential, CredentialsCommand, PasswordDigest, Proof};
 pub use state::{AUTH_BYTES_MAX, Auth, Role, User};
 

@@ -177,7 +177,6 @@ impl Auth {
     }
 
     /// Returns the commands after which root exists, has the root role and, if given, `password`.
-    #[doc(hidden)]
     pub fn root_setup(&self, password: Option<PasswordHash>) -> Vec<AuthCommand> {
         let (name, role): (Arc<str>, _) = (ROOT_USER.into(), ROOT_ROLE.into());
         let user = name.clone();
@@ -216,7 +215,6 @@ impl Auth {
 
     /// Requires read or write permission on every key of a set. `seek` returns the first key that is
     /// not less than its argument. Only one key of each granted range is visited.
-    #[doc(hidden)]
     pub fn check_keys(
         &self,
         principal: &Principal,
@@ -227,7 +225,6 @@ impl Auth {
     }
 
     /// Returns the lookups that checking one key takes, and the number of writable ranges.
-    #[doc(hidden)]
     pub fn check_cost(&self, principal: &Principal) -> (usize, usize) {
         let granted = self.permissions(principal).ok().flatten();
         granted

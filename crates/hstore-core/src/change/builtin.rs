@@ -36,7 +36,6 @@ impl ChangeCommand {
 
 impl Change {
     /// Applies a built-in function and its query to a value, without a limit on the result.
-    #[doc(hidden)]
     pub fn evaluate(&self, old: Option<&Bytes>) -> Result<Effect, ChangeFailure> {
         let (bytes, work) = (old.map(|old| &old[..]), &mut PatchWork::default());
         let value = apply(&self.function, bytes, usize::MAX, work)?;

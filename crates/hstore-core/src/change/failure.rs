@@ -17,7 +17,6 @@ macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident = $number:literal, $reason:literal, $code:ident;)*) => {
         /// The cause of a [`ChangeFailure`]. The discriminants are part of the log format.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum FailureKind {
             $($(#[$doc])* $variant = $number,)*
         }

@@ -23,7 +23,6 @@ pub use failure::{ChangeFailure, FailureKind};
 
 /// A request to apply a function to the value of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Change {
     /// The key.
     pub key: Bytes,
@@ -36,7 +35,6 @@ pub struct Change {
 /// A function from the old value of a key to its new value. Counters are 64-bit signed integers in
 /// decimal text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Function {
     /// Adds to a counter. A missing counter starts at 0.
     Increment {
@@ -70,7 +68,6 @@ pub enum Function {
 
 /// Selects what a change returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Query {
     /// The value after the change.
     NewValue,
@@ -96,7 +93,6 @@ pub struct ChangeCommand {
 
 /// The result of a successful change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Changed {
     /// The store's revision after the change. If `changed`, it is also the key's mod revision.
     pub revision: Revision,
@@ -109,7 +105,6 @@ pub struct Changed {
 
 /// The reply to a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ChangeReply {
     /// The change succeeded.
     Done {

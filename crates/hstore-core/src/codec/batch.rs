@@ -4,8 +4,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::{DecodeError, fast_path, frame};
+use crate::command::{Command, Proposal};
 use crate::id::LeaseTime;
-use crate::proposal::{Command, Proposal};
 use crate::stamp::{TimeStatus, WallTime};
 
 /// The format without a timestamp, written by releases that predate leases.
@@ -55,7 +55,6 @@ impl<B: AsRef<[u8]>> Batch<B> {
     }
 
     /// Like [`Batch::encode_into`], with the time of day.
-    #[doc(hidden)]
     pub fn encode_at(&self, wall_time: Option<WallTime>, buffer: &mut BytesMut) {
         match wall_time.map(|it| it.status) {
             None => buffer.put_u8(VERSION),
@@ -76,7 +75,6 @@ impl<B: AsRef<[u8]>> Batch<B> {
 
 /// The properties of a batch that a node needs to know before it applies it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BatchSummary {
     /// A command may take long: it touches any number of keys or processes a large value.
     pub is_broad: bool,
@@ -128,7 +126,6 @@ impl Batch {
     }
 
     /// Returns the time that was passed to [`Batch::encode_at`], and the batch's lease time.
-    #[doc(hidden)]
     pub fn times(mut encoded: &[u8]) -> Option<(WallTime, LeaseTime)> {
         let version = *encoded.split_off_first()?;
         let mut next = || prost::encoding::decode_varint(&mut encoded).ok();

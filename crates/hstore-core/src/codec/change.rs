@@ -9,8 +9,8 @@ use crate::change::{
     FailureKind, Function, Guard, Query,
 };
 use crate::id::Revision;
+use crate::outcome::Reply;
 use crate::record::{Meta, Record};
-use crate::reply::Reply;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ChangeMessage {
@@ -130,7 +130,7 @@ const OVERLOADED: u32 = 5;
 
 /// Returns the encoding of a change's reply: the previous record of a put reply, with an empty key
 /// and no revision, which no put can return.
-pub(crate) fn change_reply_record(reply: &ChangeReply) -> Record {
+pub(super) fn change_reply_record(reply: &ChangeReply) -> Record {
     let (status, result, failure) = match reply {
         ChangeReply::Done { changed, result } => (
             if *changed { CHANGED } else { UNCHANGED },
@@ -151,7 +151,7 @@ pub(crate) fn change_reply_record(reply: &ChangeReply) -> Record {
 }
 
 /// Returns the reply that is encoded as a put reply with this previous record.
-pub(crate) fn put_or_change_reply(previous: Option<Record>) -> Reply {
+pub(super) fn put_or_change_reply(previous: Option<Record>) -> Reply {
     match previous.as_ref().and_then(change_reply_in) {
         Some(reply) => Reply::Change(reply),
         None => Reply::Put { previous },
@@ -159,7 +159,7 @@ pub(crate) fn put_or_change_reply(previous: Option<Record>) -> Reply {
 }
 
 /// Reverses [`change_reply_record`]. Returns `None` for the record of a key.
-pub(crate) fn change_reply_in(record: &Record) -> Option<ChangeReply> {
+fn change_reply_in(record: &Record) -> Option<ChangeReply> {
     if !record.key.is_empty() || record.meta != Meta::default() {
         return None;
     }

@@ -7,13 +7,12 @@ use super::{DecodeError, fast_path, frame, wire};
 use crate::alarm::{Alarm, AlarmChange, AlarmKind};
 use crate::change::Function;
 use crate::command::{
-    Compact, Compare, CompareTarget, Delete, GrantLease, Operation, Put, Relation, RequestId,
-    ReserveNode, Txn,
+    Command, Compact, Compare, CompareTarget, Delete, GrantLease, Operation, Proposal, Put,
+    Relation, RequestId, ReserveNode, Txn,
 };
 use crate::functions::SetFunction;
 use crate::id::{Incarnation, LogIndex, NodeId, Revision};
 use crate::limits::TXN_DEPTH_CEILING;
-use crate::proposal::{Command, Proposal};
 use crate::version::ClusterVersion;
 
 impl Proposal {
@@ -52,7 +51,7 @@ impl From<&Proposal> for wire::Proposal {
     fn from(proposal: &Proposal) -> Self {
         wire::Proposal {
             request: proposal.request.map(wire::RequestId::from),
-            author: wire::Principal::from_core(&proposal.principal),
+            principal: wire::Principal::from_core(&proposal.principal),
             command: Some((&proposal.command).into()),
             options: match &proposal.command {
                 Command::WithOptions(write) => Some(Box::new(write.options.into())),
@@ -69,7 +68,7 @@ impl TryFrom<wire::Proposal> for Proposal {
         let command = proposal.command.ok_or(DecodeError::UNKNOWN_VARIANT)?;
         Ok(Proposal {
             request: proposal.request.map(RequestId::from),
-            principal: wire::Principal::try_into_core(proposal.author)?,
+            principal: wire::Principal::try_into_core(proposal.principal)?,
             command: match proposal.options {
                 None => command.try_into()?,
                 Some(options) => Command::try_from(command)?.with_options((*options).try_into()?),

@@ -11,16 +11,15 @@ use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::VERSION;
 use crate::auth::Principal;
-use crate::command::Put;
+use crate::command::{Command, Proposal, Put};
 use crate::id::Revision;
-use crate::proposal::{Command, Proposal};
-use crate::reply::{Outcome, Reply};
+use crate::outcome::{Outcome, Reply};
 
 /// Tag of `Proposal.request`.
 const REQUEST: u8 = 1 << 3 | 2;
 /// Tag of `Proposal.put`.
 const PUT: u8 = 2 << 3 | 2;
-/// Tags of `Proposal.author`, of `Proposal.options` and of the command that calls a user function.
+/// Tags of `Proposal.principal`, of `Proposal.options` and of the command that calls a user function.
 const AUTHOR: [u8; 2] = [0x82, 0x02];
 const OPTIONS: [u8; 2] = [0xea, 0x03];
 const CALL: [u8; 2] = [0xea, 0x02];

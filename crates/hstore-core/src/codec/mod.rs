@@ -18,9 +18,7 @@ use crate::membership::Membership;
 use crate::range::{Range, RangeResult};
 use crate::record::Record;
 
-pub use crate::deprecated::in_codec::*;
 pub use batch::{Batch, BatchSummary};
-pub(crate) use change::{change_reply_in, change_reply_record, put_or_change_reply};
 pub use error::DecodeError;
 pub use fast_path::is_function_call;
 pub(crate) use registry::FunctionsMessage;

@@ -12,11 +12,10 @@ use bytes::Bytes;
 
 use super::{DecodeError, change, fast_path, frame, wire};
 use crate::alarm::Alarm;
+use crate::command::{Command, Proposal};
 use crate::id::{NodeId, Revision};
-use crate::outcome::LeaseReply;
-use crate::proposal::{Command, Proposal};
+use crate::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use crate::record::Record;
-use crate::reply::{Outcome, Refusal, Reply};
 use crate::settings::SettingsVersion;
 
 /// The reply whose encoding `Reply::Renewals` shares.

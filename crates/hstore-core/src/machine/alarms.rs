@@ -5,11 +5,10 @@
 use std::collections::BTreeMap;
 
 use crate::alarm::{Alarm, AlarmChange, AlarmKind};
-use crate::command::{Operation, Txn};
+use crate::command::{Command, Operation, Txn};
 use crate::id::NodeId;
 use crate::injected_bugs::{self, Bug};
-use crate::proposal::Command;
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 
 /// Maximum number of active alarms, far above any real cluster size.
 pub(super) const ALARMS_MAX: usize = 256;

@@ -11,16 +11,13 @@ use super::writer::Writer;
 use super::{Machine, View, authorize, delete, put, txn};
 use crate::auth::{AuthCommand, NAME_BYTES_MAX, Principal};
 use crate::change::ChangeReply;
-use crate::codec::DecodeError;
-use crate::command::RequestId;
+use crate::command::{Command, Proposal, RequestId};
 use crate::functions::SetFunction;
 use crate::id::{LogIndex, Revision};
 use crate::injected_bugs::{self, Bug, ExtensionBug};
 use crate::options::SetOption;
-use crate::outcome::LeaseReply;
+use crate::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use crate::prepared::PreparedTxn;
-use crate::proposal::{Command, Proposal};
-use crate::reply::{Outcome, Refusal, Reply};
 use crate::settings::ChangeSettings;
 use crate::trust::{ReplaceTrust, TrustDocument};
 use crate::version::ClusterVersion;
@@ -32,7 +29,7 @@ const ENCODED_BYTES_MAX: usize = 4 * 1024 * 1024;
 impl Machine {
     /// Applies an encoded proposal at log position `index`, which must never decrease. Proposals
     /// that share an index must be applied in batch order.
-    pub fn apply_proposal<V: View>(
+    pub fn apply<V: View>(
         &mut self,
         view: &mut V,
         index: LogIndex,
@@ -42,17 +39,6 @@ impl Machine {
         if let Ok(proposal) = &proposal {
             debug_assert_eq!(proposal.encode(), bytes, "non-canonical proposal");
         }
-        self.apply_decoded(view, index, bytes, proposal)
-    }
-
-    /// Applies the result of decoding `bytes`.
-    pub(crate) fn apply_decoded<V: View>(
-        &mut self,
-        view: &mut V,
-        index: LogIndex,
-        bytes: &[u8],
-        proposal: Result<Proposal, DecodeError>,
-    ) -> Result<Outcome, V::Fault> {
         self.hash
             .add_proposal(index, if proposal.is_ok() { bytes } else { &[] });
         let mut outcome = match proposal {
@@ -264,7 +250,6 @@ impl Machine {
     }
 
     /// Returns whether [`Command::ForgetValues`] would drop a result.
-    #[doc(hidden)]
     pub fn retains_values(&self) -> bool {
         self.sessions.has_values() || self.idempotency.has_values()
     }

@@ -15,10 +15,9 @@ use bytes::Bytes;
 
 use super::{Machine, View};
 use crate::auth::{Access, Auth, AuthRefusal, Principal};
-use crate::command::{Delete, Operation, Put, Txn};
+use crate::command::{Command, Delete, Operation, Put, Txn};
 use crate::injected_bugs::{self, Bug};
 use crate::key::KeyRange;
-use crate::proposal::Command;
 use crate::version::ClusterVersion;
 
 /// Checks that `principal` may execute `command`.

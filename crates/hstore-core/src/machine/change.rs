@@ -15,7 +15,7 @@ use crate::change::{
 use crate::command::Put;
 use crate::id::Revision;
 use crate::injected_bugs::ExtensionBug;
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 
 /// The latest write of an evaluated call, which the next call of its chain depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

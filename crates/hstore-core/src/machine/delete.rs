@@ -4,7 +4,7 @@ use super::View;
 use super::writer::Writer;
 use crate::command::Delete;
 use crate::id::Revision;
-use crate::reply::Reply;
+use crate::outcome::Reply;
 
 /// Writes a tombstone for every live key of the range, in key order.
 pub(super) fn delete<V: View>(

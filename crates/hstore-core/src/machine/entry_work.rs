@@ -3,8 +3,8 @@
 //!
 //! The totals are not stored, because the state is only saved between entries.
 
+use crate::command::Command;
 use crate::id::LogIndex;
-use crate::proposal::Command;
 
 /// The size of the values that the built-in changes of one entry may process.
 const CHANGE_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -49,15 +49,8 @@ fn mix(hash: u64, word: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
-    use crate::auth::Principal;
-    use crate::codec;
-    use crate::command::{Command, Compact, Proposal};
-    use crate::id::Revision;
-    use crate::machine::Machine;
-    use crate::testing::MemoryView;
 
     fn step(initial: u64, index: u64, proposal: &[u8], outcome: &[u8]) -> u64 {
         let mut hash = StateHash::resume(initial);
@@ -78,30 +71,5 @@ mod tests {
             step(1, 2, b"proposal", b"outcomes"),
         ];
         assert!(!others.contains(&baseline), "{baseline:x} {others:x?}");
-    }
-
-    #[test]
-    fn apply_and_apply_proposal_produce_same_hash() {
-        let compact = Proposal {
-            request: None,
-            author: Principal::Nobody,
-            command: Command::Compact(Compact {
-                revision: Revision(1),
-            }),
-        };
-        let cases = [
-            codec::encode_proposal(&compact),
-            Bytes::from_static(b"no proposal"),
-            Bytes::new(),
-        ];
-        for bytes in cases {
-            let (mut encoded, mut decoded) = (Machine::default(), Machine::default());
-            let (mut view, index) = (MemoryView::new(), LogIndex(3));
-            let proposal = codec::decode_proposal(bytes.clone());
-            let Ok(expected) = decoded.apply(&mut view, index, proposal);
-            let Ok(outcome) = encoded.apply_proposal(&mut view, index, &bytes);
-            assert_eq!(outcome, expected.outcome.into());
-            assert_eq!(encoded.state_hash(), decoded.state_hash());
-        }
     }
 }

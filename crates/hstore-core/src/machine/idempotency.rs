@@ -13,9 +13,9 @@ use crate::auth::Principal;
 use crate::capacity::{IDEMPOTENCY, Usage};
 use crate::change::{ChangeFailure, ChangeReply};
 use crate::id::LeaseTime;
+use crate::outcome::{Outcome, Refusal, Reply};
 use crate::range::RangeResult;
 use crate::record::{Meta, Record};
-use crate::reply::{Outcome, Refusal, Reply};
 use crate::write_options::{IdempotencyKey, digest};
 
 /// The size of the keys from which only light users may add more. It suffices for 1,000 writes per

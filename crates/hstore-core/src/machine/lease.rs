@@ -26,9 +26,8 @@ use super::writer::Writer;
 use crate::id::LeaseTime;
 use crate::injected_bugs::{self, Bug};
 use crate::limits::LEASE_TTL_MIN_S;
-use crate::outcome::LeaseState;
+use crate::outcome::{LeaseState, Refusal};
 use crate::renewals::{LeaderId, LogRenewals};
-use crate::reply::Refusal;
 
 /// The limit on leases that the smallest node can hold, and the only one below cluster version 4.
 pub(super) const LEASE_LIMIT_MIN: u64 = 200_000;
@@ -37,7 +36,6 @@ pub(super) const LEASE_LIMIT_MIN: u64 = 200_000;
 pub(super) const MEMORY_BYTES_PER_LEASE: u64 = 3 * 1024;
 
 /// The highest limit on leases. It bounds the size of the encoded state.
-#[doc(hidden)]
 pub const LEASE_LIMIT_MAX: u64 = 4_000_000;
 
 /// Maximum number of keys deleted by one `ExpireLeases`, unless a single lease has more.
@@ -47,7 +45,6 @@ pub(super) const EXPIRED_KEYS_MAX: usize = 1024;
 const PAGE_KEYS: usize = 128;
 
 /// Maximum number of leases removed by one `ExpireLeases`.
-#[doc(hidden)]
 pub const EXPIRED_LEASES_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use super::Machine;
 use crate::auth::Principal;
 use crate::command::GrantLease;
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 use crate::user_limit::{USER_LEASES, UserLimit};
 use crate::version::ClusterVersion;
 

@@ -5,7 +5,7 @@
 //! Invariants:
 //! - The same proposals at the same indexes yield the same outcomes, records, state and hash on
 //!   every node.
-//! - `apply_proposal` fails only on a storage error. The node must then stop, because the state machine and
+//! - `apply` fails only on a storage error. The node must then stop, because the state machine and
 //!   the store may disagree.
 //! - A rejected command changes neither records nor the revision.
 //! - The revision increases only when a command writes records, and then by one (one per lease for
@@ -45,18 +45,14 @@ use node_ids::NodeIds;
 use session::Sessions;
 use timeline::Timeline;
 
-pub use crate::deprecated::in_machine::*;
 pub use idempotency::CHUNKS_BYTES_MAX;
-#[doc(hidden)]
 pub use lease::{EXPIRED_LEASES_MAX, LEASE_LIMIT_MAX};
 pub use node_ids::Reservation;
 pub use outcome_log::CHUNK_HEADER_BYTES;
 pub use read::{Readable, read};
 pub use response_limit::{RECORD_BYTES, RESPONSE_BYTES_MAX};
-#[doc(hidden)]
 pub use state::{LEASES_BYTES_MAX, StateCopy};
 pub use state::{STATE_BYTES_MAX, join_state};
-#[doc(hidden)]
 pub use txn::read_txn;
 pub use view::View;
 pub(crate) use writer::COPIED_BYTES_MAX;
@@ -220,7 +216,6 @@ impl Machine {
     }
 
     /// Returns the members' URLs and the cluster's predecessors.
-    #[doc(hidden)]
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
@@ -286,25 +281,21 @@ impl Machine {
     }
 
     /// Returns the leases that may have expired by `time`, earliest first.
-    #[doc(hidden)]
     pub fn leases_due(&self, time: LeaseTime) -> impl Iterator<Item = i64> {
         self.leases.due(time)
     }
 
     /// Returns the number of leases.
-    #[doc(hidden)]
     pub fn lease_count(&self) -> u64 {
         self.leases.count()
     }
 
     /// Returns the memory of the smallest voter in bytes, or 0 if it is unknown.
-    #[doc(hidden)]
     pub fn least_memory(&self) -> u64 {
         self.leases.least_memory
     }
 
     /// Copies the state without [`Machine::state_chunks`], much faster than it can be encoded.
-    #[doc(hidden)]
     pub fn copy_state(&self) -> StateCopy {
         state::copy(self)
     }
@@ -346,7 +337,6 @@ impl Machine {
     }
 
     /// Applies the times of an entry, and returns the time of that entry's revisions.
-    #[doc(hidden)]
     pub fn advance_stamp_clock(&mut self, (time, lease): (WallTime, LeaseTime)) -> u64 {
         let clock = self.stamp_clock.get_or_insert_default();
         let end = LogEnd {
@@ -365,13 +355,11 @@ impl Machine {
     }
 
     /// Returns the steps of the cluster's time.
-    #[doc(hidden)]
     pub fn clock_history(&self) -> &ClockHistory {
         &self.clock_history
     }
 
     /// Returns `None` until an entry has had the leader's time.
-    #[doc(hidden)]
     pub fn stamp_clock(&self) -> Option<StampClock> {
         self.stamp_clock
     }

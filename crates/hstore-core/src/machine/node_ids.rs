@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::command::ReserveNode;
 use crate::id::{Incarnation, LogIndex, NodeId};
 use crate::injected_bugs::{self, Bug};
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 use crate::version::ClusterVersion;
 
 /// Maximum number of retained allocations. Beyond it the oldest is evicted, and that incarnation

@@ -7,8 +7,8 @@ use super::writer::Writer;
 use crate::command::Put;
 use crate::id::Revision;
 use crate::injected_bugs::{self, Bug};
+use crate::outcome::{Refusal, Reply};
 use crate::record::Meta;
-use crate::reply::{Refusal, Reply};
 
 /// Applies a put outside a transaction. If both the lease and the key are missing, reports the
 /// lease, as etcd does.

@@ -97,7 +97,6 @@ impl Machine {
     }
 
     /// Continues from the auth revision of the imported cluster, and ends all older tokens.
-    #[doc(hidden)]
     pub fn import_auth_revision(&mut self, revision: AuthRevision) {
         let auth = Arc::make_mut(&mut self.auth);
         auth.revision = auth.revision.max(revision);
@@ -140,7 +139,6 @@ impl Machine {
     }
 
     /// Sets the password of root in a restored state, and adds that user and its role if necessary.
-    #[doc(hidden)]
     pub fn set_root_password(&mut self, password: PasswordHash) -> Result<(), AuthRefusal> {
         let auth = Arc::make_mut(&mut self.auth);
         for command in auth.root_setup(Some(password)) {
@@ -154,7 +152,6 @@ impl Machine {
     }
 
     /// Gives a recovered state the next version of its trust document.
-    #[doc(hidden)]
     pub fn amend_trust(&mut self, bytes: Bytes) {
         self.trust.bytes = bytes;
         self.trust.version += 1;
@@ -172,7 +169,6 @@ impl Machine {
     }
 
     /// Adds a named option to the initial state of a new cluster.
-    #[doc(hidden)]
     pub fn set_initial_option(&mut self, name: &str, value: String) {
         let (name, value) = (name.to_owned(), Some(value));
         Arc::make_mut(&mut self.settings).set_initial_option(SetOption { name, value });

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::command::RequestId;
 use crate::id::LogIndex;
 use crate::injected_bugs::{self, Bug};
-use crate::reply::{Outcome, Refusal};
+use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of sessions. Beyond it the least recently used one is evicted.
 pub(super) const SESSIONS_MAX: usize = 4096;

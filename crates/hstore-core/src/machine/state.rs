@@ -35,14 +35,12 @@ use crate::version::ClusterVersion;
 pub const STATE_BYTES_MAX: usize = 24 * 1024 * 1024;
 
 /// Upper bound on what the leases add to the encoded state.
-#[doc(hidden)]
 pub const LEASES_BYTES_MAX: usize = 45 * LEASE_LIMIT_MAX as usize;
 
 /// Set in the version byte once blocks may have stamps, which not every build of version 5 can read.
 const HAS_STAMPS: u8 = 0x80;
 
 /// The state at one entry, which can be encoded while later entries are applied.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct StateCopy {
     version: ClusterVersion,

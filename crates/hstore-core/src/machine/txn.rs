@@ -18,9 +18,9 @@ use crate::auth::{Auth, Principal};
 use crate::command::{Delete, Operation, Put, Txn};
 use crate::id::Revision;
 use crate::limits::TXN_DEPTH_CEILING;
+use crate::outcome::{Refusal, Reply};
 use crate::prepared::PreparedTxn;
 use crate::range::{Filter, Range, Sort};
-use crate::reply::{Refusal, Reply};
 
 /// Runs a transaction on the current revision of a store.
 pub(super) fn txn<V: View>(
@@ -59,7 +59,6 @@ pub(super) fn txn<V: View>(
 
 /// Runs a [read-only](Txn::is_read_only) transaction at the current revision, without the log.
 /// It gives up with [`Reply::TooLarge`] once `is_wanted` returns false.
-#[doc(hidden)]
 pub fn read_txn<V: View>(
     view: &mut V,
     (auth, principal): (&Auth, &Principal),
@@ -173,7 +172,7 @@ impl Plan {
             Step::Put(request) => put::check(writer, request),
             Step::Range(range) => {
                 let resolved = read::resolve_revision(range, readable);
-                resolved.map(drop).map_err(Refusal::from)
+                resolved.map(drop)
             }
             Step::Txn(plan) => plan.check(writer, readable),
         })

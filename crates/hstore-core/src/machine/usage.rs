@@ -13,7 +13,6 @@ use crate::user_limit::USER_LEASES;
 
 impl Machine {
     /// Measures every limit of [`capacity::Kind::Cluster`].
-    #[doc(hidden)]
     pub fn usage(&self) -> Vec<Usage> {
         let modules = self.functions.iter().map(|(_, it)| it.module.len());
         let nodes: BTreeSet<_> = self.settings.iter().filter_map(|(node, _)| node).collect();

@@ -55,18 +55,15 @@ pub trait View {
     fn attached(&self, lease: i64) -> Vec<Bytes>;
 
     /// Like `attached`, but returns at most `limit` keys that are not less than `from`.
-    #[doc(hidden)]
     fn attached_from(&self, lease: i64, from: &[u8], limit: usize) -> Vec<Bytes> {
         let keys = self.attached(lease).into_iter();
         keys.filter(|key| **key >= *from).take(limit).collect()
     }
 
     /// Announces the author of the records that follow.
-    #[doc(hidden)]
     fn begin_command(&mut self, _principal: &Principal) {}
 
     /// Announces that `revision` will delete the keys of `lease`, which has expired or was revoked.
-    #[doc(hidden)]
     fn ends_lease(&self, _lease: i64, _revision: Revision, _revoked_by: Option<&Principal>) {}
 
     /// Loads the value of a record returned by `get` or `scan`.

@@ -9,11 +9,10 @@ use bytes::Bytes;
 
 use super::{Machine, View};
 use crate::auth::Principal;
-use crate::command::{GrantLease, Operation, Put};
+use crate::command::{Command, GrantLease, Operation, Put};
 use crate::id::LogIndex;
 use crate::limits::LEASE_TTL_MAX_S;
-use crate::proposal::Command;
-use crate::reply::{Outcome, Refusal, Reply};
+use crate::outcome::{Outcome, Refusal, Reply};
 use crate::write_options::{WithOptions, digest};
 
 /// The number of lease IDs that depend only on the key. Clients can predict and occupy those.

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 
-pub use crate::deprecated::in_settings::*;
 pub use state::{NODES_WITH_SETTINGS_MAX, Setting, Settings};
 
 /// Maximum number of changes in one command.

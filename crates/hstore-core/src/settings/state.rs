@@ -13,7 +13,7 @@ use super::{ChangeSettings, NodeType, SettingChange, SettingKey, SettingValue, S
 use crate::id::NodeId;
 use crate::injected_bugs::{self, Bug};
 use crate::options::{Options, SetOption};
-use crate::reply::Refusal;
+use crate::outcome::Refusal;
 
 /// Maximum number of nodes with per-node settings, far above any real cluster size.
 pub const NODES_WITH_SETTINGS_MAX: usize = 256;

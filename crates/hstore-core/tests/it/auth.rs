@@ -355,7 +355,7 @@ fn permissions_are_checked_before_lease_lookup() {
 fn duplicate_of_denied_request_stays_denied() {
     let mut store = auth_store();
     let mut proposal = with_id(request(1, 1), Command::Put(put("a", "v")));
-    proposal.author = store.user("reader");
+    proposal.principal = store.user("reader");
     assert_eq!(store.propose(proposal.clone()).result, DENIED);
     store.auth(grant("reads", Write, one("a"))).unwrap();
     assert_eq!(store.propose(proposal).result, DENIED);
@@ -408,7 +408,7 @@ fn validation_limits_name_hash_and_key_sizes() {
     let long = "n".repeat(NAME_BYTES_MAX + 1);
     let hash = "h".repeat(PASSWORD_HASH_BYTES_MAX + 1);
     let too_long = |command| {
-        let result = validate::command(&Command::Auth(command), &limits);
+        let result = validate_command(&Command::Auth(command), &limits);
         assert!(matches!(result, Err(Violation::NameTooLong { .. })));
     };
     too_long(user_add(&long, Some("hash")));

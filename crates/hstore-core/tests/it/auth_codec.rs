@@ -1,7 +1,7 @@
 //! Golden tests for the encoding of auth commands, outcomes and state.
 
 use hstore_core::auth::{Access, AuthCommand, AuthRefusal, Identity, Principal};
-use hstore_core::codec::{self, DecodeError};
+use hstore_core::codec::DecodeError;
 use hstore_core::command::{Command, Proposal};
 use hstore_core::id::AuthRevision;
 use hstore_core::machine::Machine;
@@ -32,7 +32,7 @@ fn commands() -> [AuthCommand; 16] {
 }
 
 fn proposal_by(principal: Principal, command: AuthCommand) -> Proposal {
-    proposal(Command::Auth(command)).with(|p| p.author = principal)
+    proposal(Command::Auth(command)).with(|p| p.principal = principal)
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn outcome_encoding_is_stable() {
 fn auth_state_encoding_is_stable() {
     let mut store = Store::default();
     for (index, command) in (0..14).zip(commands()) {
-        store.apply_at(index, proposal_by(Principal::Node, command));
+        store.apply_at(index, &proposal_by(Principal::Node, command));
     }
     golden::check("auth_state.txt", [golden::line("state", &store.restart())]);
 }
@@ -75,7 +75,7 @@ fn invalid_principals_and_states_are_rejected() {
     // A put of "k", first by a principal that is both node and user, then by an unnamed user.
     let put_and_tag = [0x12, 0x03, 0x0a, 0x01, 0x6b, 0x82, 0x02];
     for principal in [&[0x08, 0x01, 0x12, 0x01, 0x75][..], &[0x18, 0x05]] {
-        let result = codec::decode_proposal(delimited(&[1], &delimited(&put_and_tag, principal)));
+        let result = Proposal::decode(delimited(&[1], &delimited(&put_and_tag, principal)));
         assert_eq!(result, Err(DecodeError::Malformed("invalid principal")));
     }
     // Authentication is enabled, but there is no token key and no root user.

@@ -3,7 +3,9 @@
 use hstore_core::auth::Principal;
 use hstore_core::change::{ChangeFailure, ChangeReply, Effect, FailureKind, Function, Query};
 use hstore_core::codec::{self, Batch, BatchSummary};
-use hstore_core::command::{Command, ExtensionProposal};
+use hstore_core::command::{Command, Proposal};
+use hstore_core::id::Revision;
+use hstore_core::outcome::{Outcome, Reply};
 use hstore_core::settings::{SettingChange, SettingValue};
 use hstore_core::version::ClusterVersion;
 
@@ -12,21 +14,21 @@ use crate::functions::{evaluated, run, set_function};
 use crate::golden;
 use crate::options::change_options;
 
-fn call(query: Query) -> ExtensionProposal {
+fn call(query: Query) -> Proposal {
     let (name, argument) = ("f".to_owned(), bytes("argument"));
     change(Function::User { name, argument }, query)
 }
 
-fn proposals() -> Vec<(&'static str, ExtensionProposal)> {
+fn proposals() -> Vec<(&'static str, Proposal)> {
     let (min, max) = (Some(0), Some(i64::MAX));
     let bounded = Function::Increment {
         delta: -1,
         min,
         max,
     };
-    let identified = |proposal: ExtensionProposal| {
+    let identified = |proposal: Proposal| {
         let proposal = proposal.with_request(Some(request(1, 2)));
-        proposal.with(|p| p.author = Principal::Node)
+        proposal.with(|p| p.principal = Principal::Node)
     };
     let with_effect = |effect| evaluated(Some(run(2, 0, "").with(|it| it.effect = effect)));
     let (value, result) = (None, Some(bytes("")));
@@ -86,7 +88,7 @@ fn proposals() -> Vec<(&'static str, ExtensionProposal)> {
 
 #[test]
 fn encodings_are_stable_and_round_trip() {
-    let encode = golden::encoder(codec::encode_extension, codec::decode_extension);
+    let encode = golden::encoder(Proposal::encode, Proposal::decode);
     let proposals = proposals().into_iter();
     let mut lines: Vec<_> = proposals.map(|(label, it)| encode(label, it)).collect();
     let failures = FailureKind::ALL.iter();
@@ -104,15 +106,15 @@ fn encodings_are_stable_and_round_trip() {
         ("overloaded", ChangeReply::Overloaded),
     ];
     for (label, reply) in others.into_iter().chain(failures) {
-        let wrapped = codec::encode_change_reply(reply.clone());
-        assert_eq!(codec::decode_change_reply(&wrapped), Some(reply));
-        lines.push(golden::outcome(label, Ok(wrapped)));
+        lines.push(golden::outcome(label, Ok(Reply::Change(reply))));
     }
     let mut store = Store::default();
     store.machine.raise_cluster_version(ClusterVersion(2));
-    store.extend(&set_function("f", Some(bytes("m")))).unwrap();
     store
-        .extend(&change_options(None, Vec::new(), &[("a", Some("1"))]))
+        .apply_versioned(&set_function("f", Some(bytes("m"))))
+        .unwrap();
+    store
+        .apply_versioned(&change_options(None, Vec::new(), &[("a", Some("1"))]))
         .unwrap();
     store
         .apply_change(&evaluated(Some(run(0, 0, "v"))))
@@ -124,15 +126,12 @@ fn encodings_are_stable_and_round_trip() {
 #[test]
 fn proposals_are_classified_without_being_applied() {
     for (label, proposal) in proposals() {
-        let encoded = codec::encode_extension(&proposal);
+        let encoded = proposal.encode();
         assert_eq!(
             codec::is_function_call(&encoded),
             label.starts_with("call"),
             "{label}"
         );
-        // A release without these commands stops at this error.
-        let error = codec::decode_proposal(encoded.clone()).unwrap_err();
-        assert!(error.needs_newer_version(), "{label}");
         let batch = Batch::default().with(|batch| batch.proposals = vec![encoded]);
         let summary = BatchSummary::from_encoded(batch.encode());
         let takes_long = label.starts_with("json") || ["append", "set if absent"].contains(&label);
@@ -147,7 +146,8 @@ fn previous_value_of_a_put_is_not_mistaken_for_a_change_reply() {
     // The value is the encoding of `done(true, None)`.
     store.put("k", "\x01\x02\x08\x01");
     let reply = store.run(Command::Put(put("k", "").with(|put| put.prev_kv = true)));
-    assert_eq!(codec::decode_change_reply(&reply.unwrap()), None);
+    let decoded = decode_outcome(Outcome::new(Revision(3), reply).encode()).unwrap();
+    assert!(matches!(decoded.result, Ok(Reply::Put { .. })));
 }
 
 #[test]

@@ -3,9 +3,8 @@
 use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::AuthRefusal;
 use hstore_core::change::{ChangeReply, FailureKind, Function, Query};
-use hstore_core::codec::decode_change_reply;
 use hstore_core::command::Command;
-use hstore_core::outcome::Refusal;
+use hstore_core::outcome::{Refusal, Reply};
 
 use crate::common::*;
 
@@ -147,7 +146,8 @@ fn change_needs_read_and_write_permission() {
         ("write", denied),
         ("both", Ok(done(true, None))),
     ] {
-        let proposal = change(increment(1), Query::Nothing).with(|p| p.author = store.user(user));
+        let proposal =
+            change(increment(1), Query::Nothing).with(|p| p.principal = store.user(user));
         assert_eq!(store.apply_change(&proposal), expected, "{user}");
     }
     assert_eq!(store.value("k").unwrap(), "1");
@@ -176,8 +176,8 @@ fn shifted_elements_count_against_the_limit_of_an_entry() {
         Query::Nothing,
     );
     for expected in [done(true, None), ChangeReply::Retry] {
-        let reply = store.extend_at(2, &rotate).result.unwrap();
-        assert_eq!(decode_change_reply(&reply), Some(expected));
+        let reply = store.apply_at(2, &rotate).result.unwrap();
+        assert_eq!(reply, Reply::Change(expected));
     }
 }
 
@@ -190,8 +190,8 @@ fn work_beyond_the_limit_of_an_entry_is_deferred_to_the_next() {
             .with_request(Some(request(1, sequence)))
     };
     for sequence in 1..=34 {
-        let reply = store.extend_at(2, &append(sequence)).result.unwrap();
-        let is_deferred = decode_change_reply(&reply) == Some(ChangeReply::Retry);
+        let reply = store.apply_at(2, &append(sequence)).result.unwrap();
+        let is_deferred = reply == Reply::Change(ChangeReply::Retry);
         assert_eq!(is_deferred, sequence > 32, "{sequence}");
     }
     assert_eq!(store.apply_change(&append(33)), Ok(done(true, None)));

@@ -171,9 +171,9 @@ fn machine() -> Machine {
     let mut store = Store::default();
     store.machine.advance(LeaseTime(1500));
     for (index, (_, proposal)) in (1001..).zip(proposals()) {
-        store.apply_at(index, proposal);
+        store.apply_at(index, &proposal);
     }
-    store.apply_at(1030, proposal(compact(2)));
+    store.apply_at(1030, &proposal(compact(2)));
     store.propose(proposal(grant_lease(79, 9)));
     store.machine.advance(LeaseTime(9000));
     let alarm = raise(AlarmKind::NoSpace, 3, true);
@@ -339,7 +339,7 @@ fn huge_lengths_are_rejected_without_allocating() {
     let nested = [&[1, put.len() as u8][..], &put].concat();
     for corrupt in [longest, unterminated, nested] {
         let corrupt = Bytes::from(corrupt);
-        assert!(codec::decode_proposal(corrupt.clone()).is_err());
+        assert!(Proposal::decode(corrupt.clone()).is_err());
         assert!(Batch::decode(corrupt).is_err());
     }
 }
@@ -347,8 +347,8 @@ fn huge_lengths_are_rejected_without_allocating() {
 #[test]
 fn invalid_field_values_are_rejected() {
     type Decoder = fn(Bytes) -> Result<(), DecodeError>;
-    let proposal: Decoder = |bytes| codec::decode_proposal(bytes).map(drop);
-    let outcome: Decoder = |bytes| codec::decode_outcome(bytes).map(drop);
+    let proposal: Decoder = |bytes| Proposal::decode(bytes).map(drop);
+    let outcome: Decoder = |bytes| decode_outcome(bytes).map(drop);
     let range: Decoder = |bytes| codec::decode_range(bytes).map(drop);
     let members: Decoder = |bytes| codec::decode_membership(bytes).map(drop);
     let state: Decoder = |bytes| Machine::decode_state(bytes).map(drop);
@@ -418,14 +418,14 @@ fn invalid_field_values_are_rejected() {
 fn decoded_byte_strings_are_slices_of_the_input() {
     let value = Bytes::from(vec![7; 4096]);
     let put = put("key", "").with(|p| p.value = value);
-    let encoded = codec::encode_proposal(&proposal(Command::Put(put)));
+    let encoded = Proposal::encode(&proposal(Command::Put(put)));
     let batch = Batch {
         time: LeaseTime(0),
         proposals: vec![encoded],
     };
     let entry = batch.encode();
     let batch = Batch::decode(entry.clone()).unwrap();
-    let proposal = codec::decode_proposal(batch.proposals[0].clone()).unwrap();
+    let proposal = Proposal::decode(batch.proposals[0].clone()).unwrap();
     let Command::Put(put) = proposal.command else {
         panic!("expected a put");
     };
@@ -443,17 +443,17 @@ fn nested_proposal(depth: usize) -> Bytes {
 
 #[test]
 fn too_deeply_nested_txn_is_rejected() {
-    assert!(codec::decode_proposal(nested_proposal(1)).is_ok());
-    assert!(codec::decode_proposal(nested_proposal(32)).is_ok());
+    assert!(Proposal::decode(nested_proposal(1)).is_ok());
+    assert!(Proposal::decode(nested_proposal(32)).is_ok());
     for depth in [33, 60, 10_000] {
-        let result = codec::decode_proposal(nested_proposal(depth));
+        let result = Proposal::decode(nested_proposal(depth));
         assert!(matches!(result, Err(DecodeError::Malformed(_))));
     }
 }
 
 fn run_all_decoders(bytes: &Bytes) {
-    drop(codec::decode_proposal(bytes.clone()));
-    drop(codec::decode_outcome(bytes.clone()));
+    drop(Proposal::decode(bytes.clone()));
+    drop(decode_outcome(bytes.clone()));
     drop(codec::decode_range(bytes.clone()));
     drop(codec::decode_range_result(bytes.clone()));
     drop(codec::decode_record(bytes.clone()));
@@ -468,12 +468,12 @@ proptest! {
 
     #[test]
     fn proposals_round_trip(value in strategies::proposal()) {
-        prop_assert_eq!(codec::decode_proposal(codec::encode_proposal(&value)), Ok(value));
+        prop_assert_eq!(Proposal::decode(value.encode()), Ok(value));
     }
 
     #[test]
     fn outcomes_round_trip(value in strategies::outcome()) {
-        prop_assert_eq!(codec::decode_outcome(codec::encode_outcome(&value)), Ok(value));
+        prop_assert_eq!(decode_outcome(value.encode()), Ok(value));
     }
 
     #[test]
@@ -506,7 +506,7 @@ proptest! {
     fn batches_round_trip(
         time: u64, values in proptest::collection::vec(strategies::proposal(), 0..5),
     ) {
-        let proposals = values.iter().map(codec::encode_proposal).collect();
+        let proposals = values.iter().map(Proposal::encode).collect();
         let batch = Batch { time: LeaseTime(time), proposals };
         prop_assert_eq!(Batch::decode(batch.encode()), Ok(batch));
     }
@@ -521,7 +521,7 @@ proptest! {
 
     #[test]
     fn decoders_do_not_panic_on_bit_flips(value in strategies::proposal(), at: usize, bit in 0..8) {
-        let mut bytes = codec::encode_proposal(&value).to_vec();
+        let mut bytes = value.encode().to_vec();
         let at = at % bytes.len();
         bytes[at] ^= 1_u8 << bit;
         run_all_decoders(&bytes.into());

@@ -6,17 +6,19 @@ use hstore_core::auth::{
     Access, AuthCommand, Identity, PasswordHash, Permission, Principal, TokenKey,
 };
 use hstore_core::change::{Change, ChangeCommand, ChangeReply, Function, Query};
-use hstore_core::codec;
+use hstore_core::codec::DecodeError;
 use hstore_core::command::{
-    Command, Compact, Compare, CompareTarget, Delete, ExtensionCommand, ExtensionProposal,
-    GrantLease, Operation, Proposal, Put, Relation, RequestId, ReserveNode, Txn,
+    Command, Compact, Compare, CompareTarget, Delete, GrantLease, Operation, Proposal, Put,
+    Relation, RequestId, ReserveNode, Txn,
 };
 use hstore_core::id::{Incarnation, LogIndex, NodeId, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::machine::{Applied, Machine};
+use hstore_core::limits::Limits;
+use hstore_core::machine::Machine;
 use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::range::Range;
 use hstore_core::testing::MemoryView;
+use hstore_core::validate::{self, Violation};
 
 /// A state machine with in-memory storage.
 #[derive(Clone, Default)]
@@ -28,15 +30,17 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn apply_at(&mut self, index: u64, proposal: Proposal) -> Applied {
+    /// Applies a proposal from its encoding.
+    pub(crate) fn apply_at(&mut self, index: u64, proposal: &Proposal) -> Outcome {
         self.index = index;
-        let index = LogIndex(index);
-        let Ok(applied) = self.machine.apply(&mut self.view, index, Ok(proposal));
-        applied
+        let Ok(outcome) = self
+            .machine
+            .apply(&mut self.view, LogIndex(index), &proposal.encode());
+        outcome
     }
 
     pub(crate) fn propose(&mut self, proposal: Proposal) -> Outcome {
-        self.apply_at(self.index + 1, proposal).outcome
+        self.apply_at(self.index + 1, &proposal)
     }
 
     pub(crate) fn run_as(
@@ -44,7 +48,7 @@ impl Store {
         principal: &Principal,
         command: Command,
     ) -> Result<Reply, Refusal> {
-        let outcome = self.propose(proposal(command).with(|p| p.author = principal.clone()));
+        let outcome = self.propose(proposal(command).with(|p| p.principal = principal.clone()));
         assert_eq!(outcome.revision, self.machine.revision());
         outcome.result
     }
@@ -53,29 +57,21 @@ impl Store {
         self.run_as(&Principal::Nobody, command)
     }
 
-    /// Applies an extension proposal from its encoding.
-    pub(crate) fn extend_at(&mut self, index: u64, proposal: &ExtensionProposal) -> Outcome {
-        self.index = index;
-        let (index, encoded) = (LogIndex(index), codec::encode_extension(proposal));
-        let Ok(applied) = self.machine.apply_encoded(&mut self.view, index, &encoded);
-        applied.outcome
-    }
-
-    /// Applies an extension proposal that replies with a version.
-    pub(crate) fn extend(&mut self, proposal: &ExtensionProposal) -> Result<u64, Refusal> {
-        match self.extend_at(self.index + 1, proposal).result? {
+    /// Applies a proposal that replies with a version.
+    pub(crate) fn apply_versioned(&mut self, proposal: &Proposal) -> Result<u64, Refusal> {
+        match self.apply_at(self.index + 1, proposal).result? {
             Reply::Settings(version) => Ok(version.0),
+            Reply::Function { version } | Reply::Trust { version } => Ok(version),
             other => panic!("{other:?}"),
         }
     }
 
     /// Applies a change or an evaluated call.
-    pub(crate) fn apply_change(
-        &mut self,
-        proposal: &ExtensionProposal,
-    ) -> Result<ChangeReply, Refusal> {
-        let reply = self.extend_at(self.index + 1, proposal).result?;
-        Ok(codec::decode_change_reply(&reply).unwrap())
+    pub(crate) fn apply_change(&mut self, proposal: &Proposal) -> Result<ChangeReply, Refusal> {
+        match self.apply_at(self.index + 1, proposal).result? {
+            Reply::Change(reply) => Ok(reply),
+            other => panic!("{other:?}"),
+        }
     }
 
     /// Enables authentication, with the users `root`, `read`, `write` and `both`. The last three
@@ -138,6 +134,27 @@ pub(crate) trait With: Sized {
 
 impl<T> With for T {}
 
+/// Decodes an outcome as that of a put, whose results share no encoding with later ones.
+pub(crate) fn decode_outcome(encoded: Bytes) -> Result<Outcome, DecodeError> {
+    Outcome::decode(encoded, &proposal(Command::Put(put("k", ""))).encode())
+}
+
+/// Validates the request that a command carries, as the service that proposes it does.
+pub(crate) fn validate_command(command: &Command, limits: &Limits) -> Result<(), Violation> {
+    match command {
+        Command::AllocateNode { peer_address, .. } => validate::address(peer_address),
+        Command::Auth(request) => validate::auth(request, limits),
+        Command::ChangeSettings(request) => Ok(request.check()?),
+        Command::ReserveNode(request) => validate::reserve_node(request),
+        Command::Compact(request) => validate::compact(request, limits),
+        Command::Delete(request) => validate::delete(request, limits),
+        Command::GrantLease(request) => validate::grant_lease(*request),
+        Command::Put(request) => validate::put(request, limits),
+        Command::Txn(request) => validate::txn(request, limits),
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn node_id(reply: Reply) -> u64 {
     match reply {
         Reply::Node(node) => node.0,
@@ -175,26 +192,18 @@ pub(crate) fn all() -> Range {
 }
 
 pub(crate) fn proposal(command: Command) -> Proposal {
-    Proposal {
-        request: None,
-        author: Principal::Nobody,
-        command,
-    }
+    Proposal::new(Principal::Nobody, command)
 }
 
 /// The value size limit of the changes that [`change`] builds.
 pub(crate) const VALUE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-pub(crate) fn extension(command: ExtensionCommand) -> ExtensionProposal {
-    ExtensionProposal::new(Principal::Nobody, command)
-}
-
 /// Returns a change of the key `k`.
-pub(crate) fn change(function: Function, query: Query) -> ExtensionProposal {
-    extension(ExtensionCommand::Change(ChangeCommand {
+pub(crate) fn change(function: Function, query: Query) -> Proposal {
+    proposal(Command::Change(Box::new(ChangeCommand {
         change: Change::new(bytes("k"), function, query),
         value_bytes_max: VALUE_BYTES_MAX,
-    }))
+    })))
 }
 
 pub(crate) fn increment(delta: i64) -> Function {

@@ -2,10 +2,8 @@
 
 use hstore_core::auth::AuthRefusal::{OldRevision, PermissionDenied};
 use hstore_core::auth::{Credential, CredentialsCommand, Identity, Principal, Proof, TokenKey};
-use hstore_core::command::Command;
-use hstore_core::id::LogIndex;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::outcome::{Refusal, Reply};
-use hstore_core::proposal;
 use hstore_core::range::Range;
 use hstore_core::version::ClusterVersion;
 
@@ -23,14 +21,9 @@ fn store_at(version: u32) -> Store {
 impl Store {
     /// Applies a command that must succeed, and returns its encoding.
     fn credentials(&mut self, command: CredentialsCommand) -> bytes::Bytes {
-        let command = proposal::Command::Credentials(Box::new(command));
-        let encoded = proposal::Proposal::new(Principal::Node, command).encode();
-        self.index += 1;
-        let Ok(applied) =
-            self.machine
-                .apply_encoded(&mut self.view, LogIndex(self.index), &encoded);
-        applied.outcome.result.unwrap();
-        encoded
+        let proposal = Proposal::new(Principal::Node, Command::Credentials(Box::new(command)));
+        self.apply_at(self.index + 1, &proposal).result.unwrap();
+        proposal.encode()
     }
 
     fn put_with(&mut self, proof: Proof) -> Result<Reply, Refusal> {
@@ -44,8 +37,8 @@ fn request_id_belongs_to_its_user() {
     for version in [2, 3] {
         let mut store = store_at(version);
         let submit = |store: &mut Store, user: &str, command: Command| {
-            let author = store.user(user);
-            store.propose(with_id(request(7, 1), command).with(|it| it.author = author))
+            let principal = store.user(user);
+            store.propose(with_id(request(7, 1), command).with(|it| it.principal = principal))
         };
         let overwrite = || Command::Put(put("k", "v").with(|put| put.prev_kv = true));
         // Another user takes the ID first, with a command that it may run.
@@ -141,10 +134,10 @@ fn one_entry_loads_a_bounded_size_of_records() {
             ])))
         };
         let served = (0..20)
-            .filter(|_| store.apply_at(2, read()).outcome.result.is_ok())
+            .filter(|_| store.apply_at(2, &read()).result.is_ok())
             .count();
         assert_eq!(served, if version == 3 { 8 } else { 20 });
-        store.apply_at(3, read()).outcome.result.unwrap();
+        store.apply_at(3, &read()).result.unwrap();
     }
 }
 
@@ -174,8 +167,8 @@ fn commands_and_state_match_golden_file() {
     ] {
         lines.push(crate::golden::line("command", &store.credentials(command)));
     }
-    let author = store.user("both");
-    store.propose(with_id(request(7, 1), grant_lease(1, 60)).with(|it| it.author = author));
+    let principal = store.user("both");
+    store.propose(with_id(request(7, 1), grant_lease(1, 60)).with(|it| it.principal = principal));
     lines.push(crate::golden::line("state", &store.restart()));
     crate::golden::check("credentials.txt", lines);
 }
@@ -184,9 +177,11 @@ fn commands_and_state_match_golden_file() {
 fn retry_across_the_upgrade_or_by_a_recreated_user_gets_no_result_and_does_not_run() {
     let mut store = store_at(2);
     let grant = |store: &mut Store, client: u8| {
-        let author = store.user("both");
+        let principal = store.user("both");
         let grant = with_id(request(client.into(), 1), grant_lease(client.into(), 60));
-        store.propose(grant.with(|it| it.author = author)).result
+        store
+            .propose(grant.with(|it| it.principal = principal))
+            .result
     };
     grant(&mut store, 1).unwrap();
     store

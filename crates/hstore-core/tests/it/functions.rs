@@ -5,7 +5,7 @@ use hstore_core::auth::AuthRefusal;
 use hstore_core::change::{
     ChangeFailure, ChangeReply, Effect, EvaluatedCall, Evaluation, FailureKind, Guard,
 };
-use hstore_core::command::{ExtensionCommand, ExtensionProposal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::functions::{FUNCTIONS_MAX, MODULE_BYTES_MAX, MODULES_BYTES_MAX, SetFunction};
 use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
@@ -15,17 +15,17 @@ use crate::common::*;
 
 const RETRY: Result<ChangeReply, Refusal> = Ok(ChangeReply::Retry);
 
-pub(crate) fn set_function(name: &str, module: Option<Bytes>) -> ExtensionProposal {
+pub(crate) fn set_function(name: &str, module: Option<Bytes>) -> Proposal {
     let name = name.to_owned();
-    extension(ExtensionCommand::SetFunction(SetFunction { name, module }))
+    proposal(Command::SetFunction(SetFunction { name, module }))
 }
 
-pub(crate) fn evaluated(evaluation: Option<Evaluation>) -> ExtensionProposal {
-    extension(ExtensionCommand::EvaluatedCall(EvaluatedCall {
+pub(crate) fn evaluated(evaluation: Option<Evaluation>) -> Proposal {
+    proposal(Command::EvaluatedCall(Box::new(EvaluatedCall {
         key: bytes("k"),
         function: "f".to_owned(),
         evaluation,
-    }))
+    })))
 }
 
 /// Returns a run of version 1 of the function that read `revision` and writes `value`.
@@ -47,7 +47,9 @@ impl Store {
     /// Returns a store with the function `f`, in which `k` was written at revision 2.
     fn with_function() -> Store {
         let mut store = Store::default();
-        store.extend(&set_function("f", Some(bytes("m")))).unwrap();
+        store
+            .apply_versioned(&set_function("f", Some(bytes("m"))))
+            .unwrap();
         store.put("k", "0");
         store
     }
@@ -116,13 +118,16 @@ fn failure_and_read_only_result_are_guarded_too() {
 fn result_of_a_replaced_or_removed_function_is_not_applied() {
     let mut store = Store::with_function();
     assert_eq!(store.apply_change(&evaluated(None)), RETRY);
-    assert_eq!(store.extend(&set_function("f", None)), Ok(1));
+    assert_eq!(store.apply_versioned(&set_function("f", None)), Ok(1));
     let Ok(ChangeReply::Failed(failure)) = store.call(run(2, 0, "1")) else {
         panic!("the function was removed");
     };
     assert_eq!(failure.kind(), FailureKind::FunctionNotFound);
     store.restart();
-    assert_eq!(store.extend(&set_function("f", Some(bytes("m")))), Ok(2));
+    assert_eq!(
+        store.apply_versioned(&set_function("f", Some(bytes("m")))),
+        Ok(2)
+    );
     assert_eq!(store.call(run(2, 0, "1")), RETRY);
 }
 
@@ -135,7 +140,7 @@ fn request_is_used_up_by_a_result_but_not_by_a_failed_guard() {
     assert_eq!(store.apply_change(&call(1, "stale")), RETRY);
     assert_eq!(store.apply_change(&call(2, "1")), Ok(done(true, None)));
     assert_eq!(store.apply_change(&call(3, "2")), Ok(done(true, None)));
-    store.extend(&set_function("f", None)).unwrap();
+    store.apply_versioned(&set_function("f", None)).unwrap();
     assert_eq!(store.apply_change(&call(3, "2")), Ok(done(true, None)));
     assert_eq!(store.value("k").unwrap(), "1");
 }
@@ -145,11 +150,11 @@ fn permissions_are_checked_when_the_entry_is_applied() {
     let mut store = Store::with_function();
     store.enable_users();
     let denied = Refusal::from(AuthRefusal::PermissionDenied);
-    let call = evaluated(Some(run(2, 0, "1"))).with(|p| p.author = store.user("write"));
+    let call = evaluated(Some(run(2, 0, "1"))).with(|p| p.principal = store.user("write"));
     assert_eq!(store.apply_change(&call), Err(denied.clone()));
     for (user, expected) in [("both", Err(denied)), ("root", Ok(1))] {
-        let remove = set_function("f", None).with(|p| p.author = store.user(user));
-        assert_eq!(store.extend(&remove), expected);
+        let remove = set_function("f", None).with(|p| p.principal = store.user(user));
+        assert_eq!(store.apply_versioned(&remove), expected);
     }
 }
 
@@ -158,8 +163,9 @@ fn registry_is_bounded_in_count_and_bytes() {
     let largest = MODULES_BYTES_MAX / MODULE_BYTES_MAX;
     for (count, size) in [(FUNCTIONS_MAX, 1), (largest, MODULE_BYTES_MAX)] {
         let mut store = Store::default();
-        let mut add =
-            |name: &str, size| store.extend(&set_function(name, Some(vec![0; size].into())));
+        let mut add = |name: &str, size| {
+            store.apply_versioned(&set_function(name, Some(vec![0; size].into())))
+        };
         for number in 0..count {
             add(&number.to_string(), size).unwrap();
         }

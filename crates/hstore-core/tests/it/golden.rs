@@ -3,10 +3,12 @@
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use hstore_core::codec::{self, DecodeError};
+use hstore_core::codec::DecodeError;
 use hstore_core::command::Proposal;
 use hstore_core::id::Revision;
 use hstore_core::outcome::{Outcome, Refusal, Reply};
+
+use crate::common::decode_outcome;
 
 type Decoder<T> = fn(Bytes) -> Result<T, DecodeError>;
 
@@ -33,12 +35,12 @@ pub(crate) fn encoder<T: PartialEq + Debug>(
 }
 
 pub(crate) fn proposal(label: &str, proposal: Proposal) -> String {
-    encoder(codec::encode_proposal, codec::decode_proposal)(label, proposal)
+    encoder(Proposal::encode, Proposal::decode)(label, proposal)
 }
 
 pub(crate) fn outcome(label: &str, result: Result<Reply, Refusal>) -> String {
     let revision = Revision(42);
-    encoder(codec::encode_outcome, codec::decode_outcome)(label, Outcome { revision, result })
+    encoder(Outcome::encode, decode_outcome)(label, Outcome { revision, result })
 }
 
 pub(crate) fn check(file: &str, lines: impl IntoIterator<Item = String>) {

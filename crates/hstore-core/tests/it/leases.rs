@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Command, Operation};
+use hstore_core::command::{Command, Operation, Proposal};
 use hstore_core::id::{LeaseTime, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::limits::{LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, Limits};
 use hstore_core::machine::{Machine, STATE_BYTES_MAX};
 use hstore_core::outcome::{LeaseReply, LeaseState, Refusal, Reply};
-use hstore_core::proposal::{self, Proposal};
-use hstore_core::validate::{self, Violation};
+use hstore_core::validate::Violation;
 use hstore_core::version::ClusterVersion;
 
 use crate::common::*;
@@ -63,7 +62,7 @@ fn grant_rejects_duplicate_id_and_raises_short_ttl() {
 
 #[test]
 fn validation_rejects_zero_id_and_excessive_ttl() {
-    let grant = |lease, ttl| validate::command(&grant_lease(lease, ttl), &Limits::default());
+    let grant = |lease, ttl| validate_command(&grant_lease(lease, ttl), &Limits::default());
     assert_eq!(grant(1, LEASE_TTL_MAX_S), Ok(()));
     assert_eq!(grant(0, 5), Err(Violation::LeaseWithoutId));
     let ttl = LEASE_TTL_MAX_S + 1;
@@ -221,18 +220,12 @@ fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
     };
     store.grant(-1, ttl).unwrap();
 
-    let limit = Proposal::new(
-        Principal::Nobody,
-        proposal::Command::SetLeastMemory(200_003 * 3072),
-    )
-    .encode();
+    let limit = Proposal::new(Principal::Nobody, Command::SetLeastMemory(200_003 * 3072)).encode();
     assert_eq!(
         limit[..],
         [1, 9, 0xb2, 0x04, 6, 8, 0x80, 0xc8, 0xfc, 0xa4, 0x2]
     );
-    let Ok(outcome) = store
-        .machine
-        .apply_proposal(&mut store.view, LogIndex(1), &limit);
+    let Ok(outcome) = store.machine.apply(&mut store.view, LogIndex(1), &limit);
     outcome.result.unwrap();
     store.restart();
     store.grant(-2, ttl).unwrap();

@@ -301,10 +301,10 @@ fn compaction_rejects_compacted_and_future_revisions() {
         (1, compacted(Revision(2))),
         (3, Ok(Reply::Compact)),
     ] {
-        let applied = store.apply_at(9, proposal(compact(revision)));
-        assert_eq!(applied.outcome.result, expected);
-        // Storage is notified only of accepted compactions.
-        assert_eq!(applied.compact, expected.ok().map(|_| Revision(revision)));
+        assert_eq!(
+            store.apply_at(9, &proposal(compact(revision))).result,
+            expected
+        );
     }
     assert_eq!(store.machine.compacted(), Revision(3));
     assert_eq!(store.revision(), 3);
@@ -313,10 +313,11 @@ fn compaction_rejects_compacted_and_future_revisions() {
 #[test]
 fn malformed_proposal_is_rejected_and_changes_nothing() {
     let mut store = Store::default();
-    let malformed = hstore_core::codec::decode_proposal(Bytes::from_static(b"\x01\x02no"));
-    assert!(malformed.is_err());
-    let Ok(applied) = store.machine.apply(&mut store.view, LogIndex(1), malformed);
-    assert_eq!(applied.outcome.result, Err(Refusal::Malformed));
+    let malformed = Bytes::from_static(b"\x01\x02no");
+    let Ok(outcome) = store
+        .machine
+        .apply(&mut store.view, LogIndex(1), &malformed);
+    assert_eq!(outcome.result, Err(Refusal::Malformed));
     assert_eq!(store.view, MemoryView::new());
 }
 
@@ -329,16 +330,16 @@ fn txn_beyond_maximum_depth_is_malformed() {
     assert_eq!(store.revision(), 1);
     let outcome = store.propose(proposal(Command::Txn(nested(32))));
     assert!(outcome.result.is_ok());
-    let encoded = hstore_core::codec::encode_outcome(&outcome);
-    assert_eq!(hstore_core::codec::decode_outcome(encoded), Ok(outcome));
+    let encoded = outcome.encode();
+    assert_eq!(decode_outcome(encoded), Ok(outcome));
 }
 
 #[test]
 fn node_id_derives_from_log_index_and_is_stable_per_incarnation() {
     let mut store = Store::default();
     let mut allocate = |index, incarnation| {
-        let applied = store.apply_at(index, proposal(allocate(incarnation, "")));
-        node_id(applied.outcome.result.unwrap())
+        let applied = store.apply_at(index, &proposal(allocate(incarnation, "")));
+        node_id(applied.result.unwrap())
     };
     assert_eq!(allocate(1, 50), 2, "the bootstrap node has ID 1");
     assert_eq!(allocate(7, 51), 7);

@@ -1,6 +1,5 @@
 //! Tests of the state machine, validation and codecs through the public API.
 #![allow(clippy::unwrap_used, reason = "tests")]
-#![allow(deprecated, reason = "the released types must keep their behavior")]
 
 mod alarms;
 mod auth;

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Compare, CompareTarget, Relation, Txn};
+use hstore_core::command::{Command, Compare, CompareTarget, Proposal, Relation, Txn};
 use hstore_core::id::{LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine;
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::prepared::{PreparedTxn, Verified};
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::{Range, RangeResult};
-use hstore_core::reply::{Outcome, Refusal, Reply};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -20,7 +19,7 @@ fn apply(store: &mut Store, command: Command) -> Outcome {
     store.index += 1;
     let bytes = Proposal::new(Principal::Nobody, command).encode();
     let index = LogIndex(store.index);
-    let Ok(outcome) = store.machine.apply_proposal(&mut store.view, index, &bytes);
+    let Ok(outcome) = store.machine.apply(&mut store.view, index, &bytes);
     Outcome::decode(outcome.encode(), &bytes).unwrap()
 }
 

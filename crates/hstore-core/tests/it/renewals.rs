@@ -1,8 +1,7 @@
 //! Tests for the commands that account for unlogged lease renewals.
 
 use hstore_core::auth::{AuthRefusal, Principal};
-use hstore_core::codec;
-use hstore_core::command::{Command, ExtensionCommand, ExtensionProposal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::{LeaseTime, NodeId, Term};
 use hstore_core::machine::Machine;
 use hstore_core::renewals::{LeaderId, LogRenewals};
@@ -22,8 +21,8 @@ fn secs(seconds: u64) -> LeaseTime {
     LeaseTime(seconds * 1000)
 }
 
-fn log_renewals(term: u64, through: u64, renewed_at: Option<u64>) -> ExtensionCommand {
-    ExtensionCommand::LogRenewals(LogRenewals {
+fn log_renewals(term: u64, through: u64, renewed_at: Option<u64>) -> Command {
+    Command::LogRenewals(LogRenewals {
         leader: leader(term),
         through: secs(through),
         renewals: renewed_at.map(|at| (LEASE, secs(at))).into_iter().collect(),
@@ -42,14 +41,14 @@ impl Store {
         store
     }
 
-    fn extend_when(&mut self, now: u64, command: ExtensionCommand) {
+    fn extend_when(&mut self, now: u64, command: Command) {
         self.machine.advance(secs(now));
-        let outcome = self.extend_at(self.index + 1, &extension(command));
+        let outcome = self.apply_at(self.index + 1, &proposal(command));
         outcome.result.unwrap();
     }
 
     fn take_over(&mut self, now: u64, leader: LeaderId) {
-        self.extend_when(now, ExtensionCommand::TakeOverLeases(leader));
+        self.extend_when(now, Command::TakeOverLeases(leader));
     }
 
     fn lease_end(&self) -> Option<u64> {
@@ -147,10 +146,10 @@ fn restored_cluster_extends_open_leases_although_terms_restart() {
 fn renewal_commands_require_root() {
     let mut store = Store::renewed();
     store.enable_users();
-    let takeover = ExtensionCommand::TakeOverLeases(leader(2));
+    let takeover = Command::TakeOverLeases(leader(2));
     for command in [takeover, log_renewals(1, 10, None)] {
-        let proposal = ExtensionProposal::new(store.user("both"), command);
-        let outcome = store.extend_at(store.index + 1, &proposal);
+        let proposal = Proposal::new(store.user("both"), command);
+        let outcome = store.apply_at(store.index + 1, &proposal);
         assert_eq!(outcome.result, Err(AuthRefusal::PermissionDenied.into()));
     }
 }
@@ -159,10 +158,10 @@ fn renewal_commands_require_root() {
 fn renewal_encoding_is_stable_and_round_trips() {
     let mut store = Store::renewed();
     store.extend_when(21, log_renewals(1, 21, Some(20)));
-    let encode = golden::encoder(codec::encode_extension, codec::decode_extension);
-    let line = |label, command| encode(label, ExtensionProposal::new(Principal::Node, command));
+    let encode = golden::encoder(Proposal::encode, Proposal::decode);
+    let line = |label, command| encode(label, Proposal::new(Principal::Node, command));
     let lines = [
-        line("takeover", ExtensionCommand::TakeOverLeases(leader(3))),
+        line("takeover", Command::TakeOverLeases(leader(3))),
         line("no renewals", log_renewals(3, 21, None)),
         line("one renewal", log_renewals(3, 21, Some(20))),
         golden::line("state", &store.restart()),

@@ -4,7 +4,7 @@
 use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::Principal;
 use hstore_core::change::{Function, Query};
-use hstore_core::command::{ExtensionCommand, ExtensionProposal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::functions::FUNCTIONS_MAX;
 use hstore_core::id::{LeaseTime, NodeId, Term};
 use hstore_core::renewals::{LeaderId, LogRenewals};
@@ -17,8 +17,8 @@ use crate::golden;
 use crate::options::change_options;
 
 /// Returns proposals that succeed, fail and are refused.
-fn proposals(store: &Store) -> Vec<ExtensionProposal> {
-    let trust = extension(ExtensionCommand::ReplaceTrust(ReplaceTrust {
+fn proposals(store: &Store) -> Vec<Proposal> {
+    let trust = proposal(Command::ReplaceTrust(ReplaceTrust {
         expected_version: store.machine.trust().version,
         bytes: bytes("document"),
     }));
@@ -36,8 +36,8 @@ fn proposals(store: &Store) -> Vec<ExtensionProposal> {
         trust,
         change_options(None, Vec::new(), &[("a", Some(&store.index.to_string()))]),
         change_options(Some(0), Vec::new(), &[("a", None)]),
-        extension(ExtensionCommand::TakeOverLeases(leader)),
-        extension(ExtensionCommand::LogRenewals(LogRenewals {
+        proposal(Command::TakeOverLeases(leader)),
+        proposal(Command::LogRenewals(LogRenewals {
             leader,
             through: LeaseTime(1),
             renewals: Vec::new(),
@@ -50,8 +50,8 @@ impl Store {
     fn replay(&mut self, label: &str, principal: &Principal, client: Option<u64>) -> String {
         for (sequence, proposal) in (1..).zip(proposals(self)) {
             let proposal = proposal.with_request(client.map(|client| request(client, sequence)));
-            let proposal = proposal.with(|p| p.author = principal.clone());
-            self.extend_at(self.index + 1, &proposal);
+            let proposal = proposal.with(|p| p.principal = principal.clone());
+            self.apply_at(self.index + 1, &proposal);
         }
         golden::line(label, &self.machine.state_hash().to_be_bytes())
     }
@@ -77,7 +77,7 @@ fn log_replays_to_the_state_of_the_release_that_wrote_it() {
     for name in 0..FUNCTIONS_MAX {
         let add = set_function(&name.to_string(), Some(bytes("m")));
         store
-            .extend(&add.with(|p| p.author = node.clone()))
+            .apply_versioned(&add.with(|p| p.principal = node.clone()))
             .unwrap();
     }
     lines.push(store.replay("full registry", node, None));

@@ -1,7 +1,6 @@
 //! Tests for the response size limit. A command that exceeds it still takes full effect.
 
 use bytes::Bytes;
-use hstore_core::codec;
 use hstore_core::command::{Command, Operation, Put};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
@@ -49,16 +48,16 @@ fn txn_response_is_dropped_one_record_over_limit() {
     assert_eq!(record_count(store.txn(vec![read_all()])), CAPACITY);
     let one = range_op(one("k000"));
     let more = store.txn(vec![read_all(), one.clone()]);
-    assert_eq!(more, Ok(Reply::Untold));
+    assert_eq!(more, Ok(Reply::TooLarge));
     // The order and nesting of the operations do not matter.
     let nested = [nested([one.clone()]), read_all()];
-    assert_eq!(store.txn(nested), Ok(Reply::Untold));
+    assert_eq!(store.txn(nested), Ok(Reply::TooLarge));
     // Single-key reads count too. Records excluded by `limit` do not.
     assert_eq!(
         record_count(store.txn(vec![one.clone(); CAPACITY])),
         CAPACITY
     );
-    assert_eq!(store.txn(vec![one; CAPACITY + 1]), Ok(Reply::Untold));
+    assert_eq!(store.txn(vec![one; CAPACITY + 1]), Ok(Reply::TooLarge));
     let limited = Operation::Range(all().with(|r| r.limit = 1));
     assert_eq!(record_count(store.txn(vec![limited; CAPACITY])), CAPACITY);
 }
@@ -68,7 +67,7 @@ fn txn_with_oversized_response_still_commits_in_one_revision() {
     let mut store = with_keys(CAPACITY + 1);
     let before = store.machine.revision();
     let outcome = store.txn([put_op("before", "v"), read_all(), put_op("behind", "v")]);
-    assert_eq!(outcome, Ok(Reply::Untold));
+    assert_eq!(outcome, Ok(Reply::TooLarge));
     assert_eq!(store.machine.revision(), Revision(before.0 + 1));
     for key in ["before", "behind"] {
         let written = store.view.history(key.as_bytes());
@@ -79,7 +78,7 @@ fn txn_with_oversized_response_still_commits_in_one_revision() {
 
 #[test]
 fn large_delete_commits_and_drops_response_only_with_prev_kv() {
-    for (prev_kv, expected) in [(true, Reply::Untold), (false, deleted(CAPACITY + 1))] {
+    for (prev_kv, expected) in [(true, Reply::TooLarge), (false, deleted(CAPACITY + 1))] {
         let mut store = with_keys(CAPACITY + 1);
         let outcome = store.run(delete(KeyRange::all(), prev_kv));
         assert_eq!(outcome, Ok(expected), "{prev_kv}");
@@ -103,7 +102,7 @@ fn prev_kv_counts_toward_limit_regardless_of_ignore_value() {
             puts.collect::<Vec<_>>()
         };
         let beyond = store.txn(puts(CAPACITY + 1));
-        assert_eq!(beyond, Ok(Reply::Untold), "{ignore_value}");
+        assert_eq!(beyond, Ok(Reply::TooLarge), "{ignore_value}");
         let written = store.view.history(key(CAPACITY).as_bytes()).last().cloned();
         let written = written.unwrap();
         assert_eq!(written.meta.mod_revision, store.machine.revision());
@@ -126,14 +125,14 @@ fn sort_buffer_and_keys_count_toward_limit() {
     let mut store = with_keys(CAPACITY + 1);
     let by_value = all().with(|r| (r.limit, r.sort.target) = (1, SortTarget::Value));
     let sorted = store.txn(vec![Operation::Range(by_value)]);
-    assert_eq!(sorted, Ok(Reply::Untold));
+    assert_eq!(sorted, Ok(Reply::TooLarge));
 
     let keys = all().with(|r| r.keys_only = true);
     let ops = RESPONSE_BYTES_MAX / ((CAPACITY + 1) * (RECORD_BYTES + KEY_BYTES));
     let within = store.txn(vec![Operation::Range(keys.clone()); ops]);
     assert_eq!(record_count(within), ops * (CAPACITY + 1));
     let beyond = store.txn(vec![Operation::Range(keys); ops + 1]);
-    assert_eq!(beyond, Ok(Reply::Untold));
+    assert_eq!(beyond, Ok(Reply::TooLarge));
     let count_only = all().with(|r| r.count_only = true);
     let counts = store.txn(vec![Operation::Range(count_only); ops + 1]);
     assert_eq!(record_count(counts), 0);
@@ -145,8 +144,8 @@ fn duplicate_of_request_with_oversized_response_gets_same_outcome() {
     let command = Command::Txn(then([put_op("a", ""), read_all()]));
     let proposal = with_id(request(7, 1), command);
     let first = store.propose(proposal.clone());
-    assert_eq!(first.result, Ok(Reply::Untold));
+    assert_eq!(first.result, Ok(Reply::TooLarge));
     assert_eq!(store.propose(proposal), first);
-    let encoded = codec::encode_outcome(&first);
-    assert_eq!(codec::decode_outcome(encoded).unwrap(), first);
+    let encoded = first.encode();
+    assert_eq!(decode_outcome(encoded).unwrap(), first);
 }

@@ -14,7 +14,7 @@ fn restore_keeps_client_state_and_drops_node_ids() {
     let mut store = Store::default();
     let write = with_id(request(1, 1), Command::Put(put("a", "v")));
     store.machine.advance(LeaseTime(1000));
-    store.apply_at(6, write.clone());
+    store.apply_at(6, &write.clone());
     assert_eq!(store.allocate(5, ""), 7);
     store.run(grant_lease(3, 10)).unwrap();
     let lease = store.machine.lease(3);
@@ -24,7 +24,7 @@ fn restore_keeps_client_state_and_drops_node_ids() {
     assert_eq!(store.machine.compacted(), Revision(0));
     assert_eq!(store.machine.lease(3), lease);
     assert_eq!(store.machine.lease_clock(), LeaseTime(1000));
-    let retry = store.apply_at(11, write).outcome;
+    let retry = store.apply_at(11, &write);
     assert_eq!(retry.revision, Revision(2), "the retry is deduplicated");
     assert_eq!(store.allocate(5, ""), 12, "a new ID");
     store.restart();

@@ -2,7 +2,7 @@
 //! proposed, and session state stays bounded.
 
 use hstore_core::auth::AUTH_BYTES_MAX;
-use hstore_core::command::{Command, ExtensionCommand, Operation, RequestId};
+use hstore_core::command::{Command, Operation, RequestId};
 use hstore_core::functions::MODULES_BYTES_MAX;
 use hstore_core::id::{LeaseTime, LogIndex, NodeId, Term};
 use hstore_core::machine::STATE_BYTES_MAX;
@@ -18,7 +18,7 @@ const LEASES_MAX: i64 = 200_000;
 
 impl Store {
     fn submit(&mut self, index: u64, request: RequestId, command: Command) -> Outcome {
-        self.apply_at(index, with_id(request, command)).outcome
+        self.apply_at(index, &with_id(request, command))
     }
 
     fn write(&mut self, index: u64, request: RequestId) -> Outcome {
@@ -236,8 +236,8 @@ fn state_with_full_sessions_and_leases_stays_within_size_limit() {
     }
     store.machine.advance(LeaseTime(1 << 60));
     let (term, node) = (Term(1), NodeId(1));
-    let takeover = ExtensionCommand::TakeOverLeases(LeaderId { term, node });
-    store.extend_at(index + 1, &extension(takeover));
+    let takeover = Command::TakeOverLeases(LeaderId { term, node });
+    store.apply_at(index + 1, &proposal(takeover));
     for lease in i64::MIN..i64::MIN + LEASES_MAX {
         store.run(grant_lease(lease, 1 << 50)).unwrap();
         store.run(Command::RenewLease { lease }).unwrap();

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::{AuthRefusal, Principal};
-use hstore_core::codec;
 use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{LogIndex, NodeId, Revision};
+use hstore_core::id::{NodeId, Revision};
 use hstore_core::limits::Limits;
 use hstore_core::machine::Machine;
 use hstore_core::outcome::{Refusal, Reply};
@@ -15,7 +14,7 @@ use hstore_core::settings::{
     CHANGES_MAX, ChangeSettings, NODES_WITH_SETTINGS_MAX, NodeType, SettingChange, SettingKey,
     SettingValue, SettingsVersion,
 };
-use hstore_core::validate::{self, Violation};
+use hstore_core::validate::Violation;
 
 use crate::common::*;
 use crate::golden;
@@ -32,15 +31,8 @@ impl Store {
         expected: Option<u64>,
         changes: Vec<SettingChange>,
     ) -> Result<u64, Refusal> {
-        let proposal = proposal(change(expected, changes)).with(|p| p.author = Principal::Node);
-        let decoded = codec::decode_proposal(codec::encode_proposal(&proposal));
-        self.index += 1;
-        let index = LogIndex(self.index);
-        let Ok(applied) = self.machine.apply(&mut self.view, index, decoded);
-        match applied.outcome.result? {
-            Reply::Settings(version) => Ok(version.0),
-            other => panic!("{other:?}"),
-        }
+        let proposal = proposal(change(expected, changes)).with(|p| p.principal = Principal::Node);
+        self.apply_versioned(&proposal)
     }
 
     fn setting(&self, node: u64, key: SettingKey) -> Option<SettingValue> {
@@ -161,7 +153,7 @@ fn node_names_are_unique() {
 #[test]
 fn number_of_nodes_with_overrides_is_limited() {
     let mut store = Store::default();
-    store.apply_at(1_000_000, proposal(allocate(9, "")));
+    store.apply_at(1_000_000, &proposal(allocate(9, "")));
     let cache = SettingValue::CacheBytes(1 << 20);
     let nodes: Vec<u64> = (1..=NODES_WITH_SETTINGS_MAX as u64).collect();
     for chunk in nodes.chunks(CHANGES_MAX) {
@@ -223,14 +215,14 @@ fn invalid_changes_are_rejected_by_validation_and_on_apply() {
     ];
     for (changes, violation) in table {
         let command = change(None, changes.clone());
-        let error = validate::command(&command, &Limits::default()).unwrap_err();
+        let error = validate_command(&command, &Limits::default()).unwrap_err();
         assert_eq!(error, Violation::Setting(violation), "{command:?}");
         assert_eq!(error.code(), ErrorCode::InvalidConfig);
         let result = Store::default().change(None, changes);
         assert_eq!(result, Err(Refusal::Malformed));
     }
     let good = change(None, every_value());
-    assert_eq!(validate::command(&good, &Limits::default()), Ok(()));
+    assert_eq!(validate_command(&good, &Limits::default()), Ok(()));
 }
 
 #[test]

@@ -224,7 +224,7 @@ pub(crate) fn request_id() -> impl Strategy<Value = RequestId> {
 pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
     (option::of(request_id()), command(Any)).prop_map(|(request, command)| Proposal {
         request,
-        author: Principal::Nobody,
+        principal: Principal::Nobody,
         command,
     })
 }
@@ -270,7 +270,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         any::<u64>().prop_map(|node| Reply::Node(NodeId(node))),
         option::of(record()).prop_map(|previous| Reply::Put { previous }),
         range_result().prop_map(Reply::Range),
-        Just(Reply::Untold),
+        Just(Reply::TooLarge),
     ];
     leaf.prop_recursive(4, 16, 4, |inner| {
         (any::<bool>(), vec(inner, 0..4))

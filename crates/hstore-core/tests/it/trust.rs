@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::{AuthRefusal, Principal};
-use hstore_core::codec::{self, Batch, BatchSummary};
-use hstore_core::command::{Command, ExtensionCommand, ExtensionProposal};
+use hstore_core::codec::{Batch, BatchSummary};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
 use hstore_core::outcome::Refusal;
@@ -15,17 +15,17 @@ use hstore_core::version::ClusterVersion;
 use crate::common::*;
 use crate::golden;
 
-fn replace(author: &Principal, expected_version: u64, contents: &str) -> ExtensionProposal {
-    let command = ExtensionCommand::ReplaceTrust(ReplaceTrust {
+fn replace(principal: &Principal, expected_version: u64, contents: &str) -> Proposal {
+    let command = Command::ReplaceTrust(ReplaceTrust {
         expected_version,
         bytes: bytes(contents),
     });
-    ExtensionProposal::new(author.clone(), command)
+    Proposal::new(principal.clone(), command)
 }
 
 impl Store {
     fn replace_trust(&mut self, expected: u64, contents: &str) -> Result<u64, Refusal> {
-        self.extend(&replace(&Principal::Node, expected, contents))
+        self.apply_versioned(&replace(&Principal::Node, expected, contents))
     }
 }
 
@@ -63,7 +63,7 @@ fn replacement_requires_root_and_ignores_alarms() {
     for command in [root, other, grant_role("root", "root"), enable_auth(1)] {
         store.run(Command::Auth(command)).unwrap();
     }
-    for (author, expected) in [
+    for (principal, expected) in [
         (Principal::Nobody, Err(AuthRefusal::UserEmpty.into())),
         (
             store.user("other"),
@@ -71,7 +71,10 @@ fn replacement_requires_root_and_ignores_alarms() {
         ),
         (store.user("root"), Ok(1)),
     ] {
-        assert_eq!(store.extend(&replace(&author, 0, "document")), expected);
+        assert_eq!(
+            store.apply_versioned(&replace(&principal, 0, "document")),
+            expected
+        );
     }
     assert_eq!(store.replace_trust(1, "document"), Ok(2));
 }
@@ -103,10 +106,7 @@ fn only_unknown_extensions_need_a_newer_version() {
         let summary = BatchSummary::from_encoded(batch.encode());
         (summary.changes_trust, summary.needs_newer_version)
     };
-    let known = codec::encode_extension(&replace(&Principal::Node, 0, "document"));
-    // A release without extensions stops at this error.
-    let error = codec::decode_proposal(known.clone()).unwrap_err();
-    assert!(error.needs_newer_version());
+    let known = Proposal::encode(&replace(&Principal::Node, 0, "document"));
     assert_eq!(summarize(known), (true, false));
     // An empty command in field 1000.
     let unknown = delimited(&[1], &[0xc2, 0x3e, 0]);
@@ -119,7 +119,7 @@ fn trust_encoding_is_stable_and_round_trips() {
     store.machine.raise_cluster_version(ClusterVersion(2));
     store.replace_trust(0, "document").unwrap();
     let before = store.machine.trust().clone();
-    let proposal = golden::encoder(codec::encode_extension, codec::decode_extension);
+    let proposal = golden::encoder(Proposal::encode, Proposal::decode);
     let lines = [
         proposal("first", replace(&Principal::Nobody, 0, "document")),
         proposal("by a node", replace(&Principal::Node, 300, "document")),

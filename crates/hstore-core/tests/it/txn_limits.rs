@@ -1,10 +1,9 @@
 //! The limits on the work of commands, which start at cluster version 3.
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{CompareTarget, Operation, Relation, Txn};
+use hstore_core::command::{Command, CompareTarget, Operation, Proposal, Relation, Txn};
 use hstore_core::id::LogIndex;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
 
 use crate::common::*;
@@ -25,7 +24,7 @@ fn apply(store: &mut Store, index: u64, sequence: u64, txn: Txn) -> Result<Reply
     let encoded = proposal.with_request(Some(request(7, sequence))).encode();
     let Ok(outcome) = store
         .machine
-        .apply_proposal(&mut store.view, LogIndex(index), &encoded);
+        .apply(&mut store.view, LogIndex(index), &encoded);
     assert!(Outcome::decode(outcome.encode(), &encoded).unwrap() == outcome);
     outcome.result
 }

@@ -1,9 +1,8 @@
 //! Tests of the per-user limits.
 
-use hstore_core::command::GrantLease;
+use hstore_core::command::{Command, GrantLease, Proposal};
 use hstore_core::id::{LeaseTime, LogIndex};
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal};
+use hstore_core::outcome::{Outcome, Refusal};
 use hstore_core::user_limit::{USER_LEASES, UserLimit};
 use hstore_core::version::ClusterVersion;
 
@@ -14,7 +13,7 @@ fn store_at(version: u32) -> Store {
     let mut store = Store::default();
     store.machine.raise_cluster_version(ClusterVersion(version));
     store
-        .extend(&change_options(
+        .apply_versioned(&change_options(
             None,
             Vec::new(),
             &[(USER_LEASES, Some("2,read=1"))],
@@ -29,7 +28,7 @@ fn refusal(store: &mut Store, user: &str, sequence: u64, command: Command) -> Op
     let encoded = proposal.with_request(Some(request(7, sequence))).encode();
     let Ok(outcome) = store
         .machine
-        .apply_proposal(&mut store.view, LogIndex(100), &encoded);
+        .apply(&mut store.view, LogIndex(100), &encoded);
     assert_eq!(
         Outcome::decode(outcome.encode(), &encoded).unwrap(),
         outcome

@@ -216,7 +216,7 @@ fn every_command_is_validated() {
         (Command::ReleaseNode { node: NodeId(1) }, Ok(())),
     ];
     for (command, expected) in cases {
-        let result = validate::command(&command, &limits);
+        let result = validate_command(&command, &limits);
         assert_eq!(result, expected, "{command:?}");
     }
 }

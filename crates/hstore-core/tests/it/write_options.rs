@@ -7,11 +7,10 @@ use hstore_core::alarm::AlarmKind;
 use hstore_core::auth::Principal;
 use hstore_core::change::{ChangeReply, Function, Query};
 use hstore_core::codec::is_function_call;
-use hstore_core::command::Command as Released;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::{LeaseTime, LogIndex, Revision};
 use hstore_core::machine::{CHUNK_HEADER_BYTES, Machine, View as _, join_state};
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::user_limit::USER_LEASES;
 use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
@@ -39,7 +38,7 @@ fn set(value: &str) -> Command {
 }
 
 fn call(function: Function) -> Command {
-    Proposal::from(change(function, Query::NewValue)).command
+    change(function, Query::NewValue).command
 }
 
 /// Writes `key` if it has this version, as a conditional REST write does.
@@ -56,7 +55,7 @@ impl Store {
             LogIndex(self.index),
             Proposal::new(principal, command).encode(),
         );
-        let Ok(outcome) = self.machine.apply_proposal(&mut self.view, index, &bytes);
+        let Ok(outcome) = self.machine.apply(&mut self.view, index, &bytes);
         assert_eq!(Outcome::decode(outcome.encode(), &bytes).unwrap(), outcome);
         outcome
     }
@@ -269,7 +268,7 @@ fn only_a_write_starts_or_extends_a_ttl() {
     store.send("", 7, call(increment(1)));
     assert_eq!(store.machine.leases().count(), 1);
     store.machine.advance(LeaseTime(17_000));
-    store.run(Released::ExpireLeases).unwrap();
+    store.run(Command::ExpireLeases).unwrap();
     assert_eq!(store.view.get(b"k", store.machine.revision()), None);
 }
 
@@ -279,7 +278,7 @@ fn ttl_does_not_affect_keys_that_share_the_lease() {
     for ttl_s in 10..20 {
         store.send("", ttl_s, set("v"));
         let other = leased_put(&ttl_s.to_string(), store.lease_of("k"));
-        store.run(Released::Put(other)).unwrap();
+        store.run(Command::Put(other)).unwrap();
     }
     for ttl_s in 10..20 {
         assert_eq!(store.expiry_ms(&ttl_s.to_string()), 1000 * ttl_s);
@@ -290,7 +289,7 @@ fn ttl_does_not_affect_keys_that_share_the_lease() {
 fn ttl_counts_against_the_lease_limit_once_per_key() {
     let mut store = store();
     let limit = change_options(None, Vec::new(), &[(USER_LEASES, Some("1"))]);
-    store.extend(&limit).unwrap();
+    store.apply_versioned(&limit).unwrap();
     store.enable_users();
     store
         .run_as(&store.user("write"), grant_lease(1, 10))
@@ -439,10 +438,9 @@ fn forgotten_values_leave_the_state_and_their_requests_still_run_once() {
         let mut apply = |store: &mut Store, command| {
             index += 1;
             let proposal = Proposal::new(Principal::Node, command).encode();
-            let Ok(outcome) =
-                store
-                    .machine
-                    .apply_proposal(&mut store.view, LogIndex(index), &proposal);
+            let Ok(outcome) = store
+                .machine
+                .apply(&mut store.view, LogIndex(index), &proposal);
             outcome
         };
         let swap = Command::Put(put("k", "new").with(|put| put.prev_kv = true));

@@ -14,7 +14,6 @@ pub const BACKUP_STOPPED: &str = "the backup is off";
 /// The topic of a variable for a setting that the cluster never had.
 pub const SETTING_MISSING: &str = "missing setting";
 /// Precedes the ID of a stopped ancestor whose backup is kept.
-#[doc(hidden)]
 pub const PREDECESSOR: &str = "backup of a predecessor: cluster ";
 
 const TOPICS: [(&str, Code, &str); 3] = [

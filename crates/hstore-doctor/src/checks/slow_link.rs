@@ -7,7 +7,6 @@ use crate::{Code, Facts, Finding, text};
 const TOPIC: &str = "slow link to ";
 
 /// Describes a member that cannot catch up, from the two rates in bytes per second.
-#[doc(hidden)]
 pub fn problem(name: &str, written: u64, received: u64) -> String {
     let (written, received) = (text::size(written), text::size(received));
     format!("{TOPIC}{name}: clients write {written}/s, but it receives only {received}/s")

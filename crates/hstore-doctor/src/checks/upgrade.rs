@@ -17,7 +17,6 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 }
 
 /// Says when an open rollback window ends, as the predicate of a sentence about it.
-#[doc(hidden)]
 pub fn describe_window(status: &UpgradeStatus) -> String {
     let Some(remaining) = status.remaining_ms.map(format_remaining) else {
         let held = "is held open by the setting rollback-window";

@@ -21,7 +21,6 @@ use crate::{EtcdSnapshot, schema};
 const LAGS: [i64; 8] = [0, 1, 8, 64, 512, 4096, 32_768, 262_144];
 
 /// A checksum of each record in an etcd directory, in 24 bytes per record.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Checksums {
     records: Vec<Checksum>,
@@ -48,7 +47,6 @@ struct Checksum {
 }
 
 /// Digests of a member's committed data.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
     commit_index: u64,

@@ -17,7 +17,6 @@ use crate::{Error, schema};
 
 /// A member of an etcd cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Member {
     /// etcd's member ID.
     pub id: u64,
@@ -33,7 +32,6 @@ pub struct Member {
 
 /// A membership change that is in the log, but is not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PendingChange {
     /// The index of the entry.
     pub index: u64,

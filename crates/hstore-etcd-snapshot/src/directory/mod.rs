@@ -48,14 +48,12 @@ pub fn is_etcd_directory(data_dir: &Path) -> bool {
 
 /// The identity, membership and log position of an etcd member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// etcd's cluster ID.
     pub cluster_id: u64,
     /// This member's ID. It is not in `members` if it was removed or has not caught up yet.
     pub member_id: u64,
     /// Whether the committed log removes this member.
-    #[doc(hidden)]
     pub is_removed: bool,
     /// The major and minor cluster version, unless the cluster has not chosen one yet.
     pub cluster_version: Option<(u32, u32)>,
@@ -102,7 +100,6 @@ impl EtcdDirectory {
     }
 
     /// Returns the database's compaction revision. The log may have a later one.
-    #[doc(hidden)]
     pub fn compacted(&self) -> Result<i64, Error> {
         Ok(crate::import::read_compacted(&self.database)?.0)
     }
@@ -121,7 +118,6 @@ impl EtcdDirectory {
 
     /// Like [`EtcdDirectory::replay`], with the means to compare the result with other members.
     /// The same pass writes the records to `segments`, which must be discarded after an error.
-    #[doc(hidden)]
     pub fn replay_with_checksums(
         mut self,
         salt: u128,

@@ -11,7 +11,6 @@ use super::checksums::{combine, crc};
 use crate::schema;
 
 /// The revisions of one member after a given one.
-#[doc(hidden)]
 pub struct RecentWrites {
     pub(super) after: i64,
     pub(super) digests: BTreeMap<i64, u64>,

@@ -190,7 +190,6 @@ impl Registry {
 
     /// Returns the registry of the processes that wait for their cluster to form. Their records have
     /// another extension, so that no reader takes them for members.
-    #[doc(hidden)]
     #[must_use]
     pub fn waiting(&self) -> Registry {
         Registry {
@@ -215,13 +214,11 @@ impl Registry {
     }
 
     /// Returns the [`Details::is_joining`] of the node's latest record.
-    #[doc(hidden)]
     pub fn is_joining(&self, node: &RunningNode) -> bool {
         self.record(node).is_some_and(|it| it.details.is_joining)
     }
 
     /// Writes a node's record, replacing all of any previous one.
-    #[doc(hidden)]
     pub fn publish_with(&self, node: &RunningNode, details: Details) -> io::Result<()> {
         let record = Record {
             node: node.clone(),
@@ -240,7 +237,6 @@ impl Registry {
     }
 
     /// Returns the client addresses of the other members, as `node` last knew them.
-    #[doc(hidden)]
     pub fn peers(&self, node: &RunningNode) -> Vec<String> {
         self.record(node)
             .map(|it| it.details.peers)
@@ -248,7 +244,6 @@ impl Registry {
     }
 
     /// Returns the node's advertised client addresses that have the scheme of its main one.
-    #[doc(hidden)]
     pub fn addresses(&self, node: &RunningNode) -> Vec<String> {
         self.record(node)
             .map(|it| it.details.addresses)

@@ -25,7 +25,6 @@ pub fn describe_certificate_error(error: &CertificateError) -> String {
 
 /// A TLS error that a retry on the same node cannot fix.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Failure {
     /// `AuthFailed` if either side rejected a certificate, and otherwise `TlsFailed`.
     pub code: ErrorCode,
@@ -33,7 +32,6 @@ pub struct Failure {
     pub cause: String,
     /// What to do, as a capitalized sentence without a period.
     pub remedy: &'static str,
-    #[doc(hidden)]
     pub kind: Cause,
 }
 

@@ -96,7 +96,6 @@ impl Tls {
     }
 
     /// Returns settings that trust the same CAs, and present no certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_certificate(&self) -> Tls {
         let mut config = ClientConfig::clone(&self.config);

@@ -7,7 +7,6 @@ use tokio_rustls::rustls::{CertificateError, Error, OtherError};
 /// A property of a certificate or its chain that makes it unusable. Its text includes the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}. {remedy}")]
-#[non_exhaustive]
 pub struct Defect {
     pub(crate) cause: &'static str,
     pub(crate) remedy: &'static str,

@@ -18,7 +18,6 @@ use crate::pem::TlsError;
 
 /// Verifies servers and clients against trusted certificates. The default trusts none.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Verifier {
     // Each trusted certificate has the same index in all three.
     pub(super) certificates: Vec<CertificateDer<'static>>,

@@ -13,9 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::command::Compact;
+use hstore_core::command::{Command, Compact};
 use hstore_core::id::{LeaseTime, Revision};
-use hstore_core::proposal::Command;
 use tokio::time::{Instant, sleep};
 
 use crate::config::KeepHistory;

@@ -9,17 +9,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::command::Command;
 use hstore_core::id::LeaseTime;
-use hstore_core::outcome::LeaseReply;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::outcome::{LeaseReply, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::renewal_log::RenewalLog;
 use crate::lease::Renewer;
 use crate::propose::InternalProposer;
-use crate::raft::Consensus;
-use crate::raft::{LeaseClock, STAMP_INTERVAL};
+use crate::raft::{Consensus, LeaseClock, STAMP_INTERVAL};
 
 /// How often a non-leader checks whether it has become leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::proposal::Command;
+use hstore_core::command::Command;
 use hstore_core::version::ClusterVersion;
 
 use crate::lease::Renewer;

@@ -19,18 +19,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
+use hstore_core::command::Command;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::proposal::Command;
 use tokio::time::timeout;
 
-use crate::capacity::Capacity;
-use crate::capacity::{Verdict, find_alarm, quota_verdict};
+use crate::capacity::{Capacity, Verdict, find_alarm, quota_verdict};
 use crate::env::Executor;
 use crate::local_member::LocalMember;
 use crate::membership::prober::Prober;
-use crate::peer::Monitor;
-use crate::peer::PeerSpace;
+use crate::peer::{Monitor, PeerSpace};
 use crate::propose::InternalProposer;
 use crate::raft::Consensus;
 use crate::runtime::Shutdown;

@@ -11,11 +11,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::membership::{Member, Membership};
-use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, Settings, SettingsVersion};
 use hstore_core::version::ClusterVersion;
 use tokio::sync::watch;
@@ -29,10 +29,8 @@ use crate::membership::router::LeaderRouter;
 use crate::metadata_files::MetadataFiles;
 use crate::peer::RpcClient;
 use crate::propose::InternalProposer;
-use crate::raft::AppliedState;
-use crate::raft::Consensus;
-use crate::runtime::Shutdown;
-use crate::runtime::Tasks;
+use crate::raft::{AppliedState, Consensus};
+use crate::runtime::{Shutdown, Tasks};
 use crate::status::{LeaderState, Role};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::renewals::LeaderId;
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout};

@@ -101,7 +101,7 @@ impl Observation {
         } else {
             let stream = self.shared.watch()?;
             stream.create(WatchRequest {
-                author: self.principal.clone(),
+                principal: self.principal.clone(),
                 start: next,
                 no_delete: true,
                 ..WatchRequest::new(concurrency::queue_range(&self.name))
@@ -114,7 +114,7 @@ impl Observation {
     fn watch_key(&self, key: &Bytes, from: Revision) -> Result<WatchStream, NodeError> {
         let stream = self.shared.watch()?;
         stream.create(WatchRequest {
-            author: self.principal.clone(),
+            principal: self.principal.clone(),
             start: from,
             ..WatchRequest::new(KeyRange::One(key.clone()))
         });

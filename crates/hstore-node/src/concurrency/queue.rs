@@ -7,9 +7,9 @@ use hstore_core::concurrency;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
+use hstore_core::outcome::{Outcome, Reply};
 use hstore_core::range::{Range, Sort, SortTarget};
 use hstore_core::record::Record;
-use hstore_core::reply::{Outcome, Reply};
 use tokio::time::Instant;
 
 use super::types::ClaimError;

@@ -9,7 +9,6 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::limits::Limits;
 use hstore_core::outcome::Refusal;
-use hstore_core::reply;
 use hstore_core::validate::{self, Violation};
 
 use crate::error::NodeError;
@@ -19,7 +18,7 @@ use crate::status::Header;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The principal whose permissions are used to write the key and to read and watch the queue.
-    pub author: Principal,
+    pub principal: Principal,
     /// The name of the lock or election.
     pub name: Bytes,
     /// The lease that the key is attached to.
@@ -120,15 +119,6 @@ pub enum ClaimError {
     Refused(#[from] Refusal),
 }
 
-impl From<reply::Refusal> for ClaimError {
-    fn from(refusal: reply::Refusal) -> ClaimError {
-        match Refusal::try_from(refusal) {
-            Ok(refusal) => ClaimError::Refused(refusal),
-            Err(later) => ClaimError::Node(NodeError::from_refusal(&later)),
-        }
-    }
-}
-
 impl ClaimError {
     /// Returns the stable error code for a claim of the given kind.
     pub fn code(&self, kind: &ClaimKind) -> ErrorCode {
@@ -153,7 +143,7 @@ mod tests {
             ..Limits::default()
         };
         let claim = |name: &'static str| Claim {
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             name: name.into(),
             lease: ClaimLease::Named(255),
             kind: ClaimKind::Lock,

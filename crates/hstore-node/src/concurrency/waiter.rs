@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{GrantLease, Operation, Txn};
+use hstore_core::command::{Command, GrantLease, Operation, Txn};
 use hstore_core::id::Revision;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
+use hstore_core::outcome::{Refusal, Reply};
 use hstore_core::range::{Filter, Range, Sort, SortTarget};
 use hstore_core::record::Record;
-use hstore_core::reply::{Refusal, Reply};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -154,14 +153,14 @@ impl Waiter {
     }
 
     async fn join_once(&self, deadline: Instant) -> Result<QueueEntry, ClaimError> {
-        let author = &self.claim.author;
+        let principal = &self.claim.principal;
         if let ClaimLease::Fresh(lease) = self.claim.lease {
             let grant = GrantLease {
                 lease,
                 ttl: FRESH_TTL_S,
             };
             let grant = Command::GrantLease(grant);
-            let (_header, outcome) = self.writer.propose_as(author, grant, deadline).await?;
+            let (_header, outcome) = self.writer.propose_as(principal, grant, deadline).await?;
             match outcome.result {
                 // The ID is unique to this claim, so an existing lease is from an earlier attempt.
                 Ok(_) | Err(Refusal::LeaseExists) => {}
@@ -181,7 +180,7 @@ impl Waiter {
             otherwise: vec![own, first],
         };
         let enqueue = Command::Txn(enqueue);
-        let (header, outcome) = self.writer.propose_as(author, enqueue, deadline).await?;
+        let (header, outcome) = self.writer.propose_as(principal, enqueue, deadline).await?;
         let joined = outcome.revision;
         let (created, replies) = txn_reply(outcome)?;
         let mut found = replies.into_iter().map(|reply| match reply {
@@ -216,10 +215,10 @@ impl Waiter {
             return Ok(());
         }
         let (key, token) = (own.key.clone(), own.meta.create_revision);
-        let (author, lease) = (&self.claim.author, self.claim.lease.id());
-        let proclaimed = self
-            .writer
-            .proclaim(author, key, token, value.clone(), lease, deadline);
+        let (principal, lease) = (&self.claim.principal, self.claim.lease.id());
+        let proclaimed =
+            self.writer
+                .proclaim(principal, key, token, value.clone(), lease, deadline);
         proclaimed.await.map(drop)
     }
 
@@ -288,7 +287,7 @@ impl Waiter {
             let deadline = Instant::now() + ATTEMPT_TIMEOUT;
             let read =
                 self.shared
-                    .read_queue(&self.claim.author, range.clone(), consistency, deadline);
+                    .read_queue(&self.claim.principal, range.clone(), consistency, deadline);
             match read.await {
                 Err(ClaimError::Node(error)) if is_transient(&error) => sleep(RETRY_DELAY).await,
                 result => break result?,
@@ -325,7 +324,7 @@ impl Waiter {
         };
         for key in [predecessor, entry.key.clone()] {
             stream.create(WatchRequest {
-                author: self.claim.author.clone(),
+                principal: self.claim.principal.clone(),
                 start: revision.next(),
                 no_put: true,
                 ..WatchRequest::new(KeyRange::One(key))

@@ -5,10 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Operation, Put, Txn};
+use hstore_core::command::{Command, Operation, Proposal, Put, Txn};
 use hstore_core::id::Revision;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::queue::{created_at, delete_txn, txn_reply};
@@ -19,7 +18,6 @@ use crate::status::Header;
 type Submitted = BoxFuture<'static, Result<(Header, Outcome), NodeError>>;
 
 /// Submits every write of a lock or an election, so that the API can audit it.
-#[doc(hidden)]
 pub struct ClaimWriter(pub Box<dyn Fn(Proposal, Instant) -> Submitted + Send + Sync>);
 
 impl ClaimWriter {

@@ -12,7 +12,6 @@ use crate::rollback_window::RollbackWindow;
 pub(crate) const REPLACEMENTS_PER_DAY: u32 = 3;
 
 /// The highest limit on self-replacements, and the number that a node remembers.
-#[doc(hidden)]
 pub const REPLACEMENTS_PER_DAY_MAX: u32 = 100;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -54,9 +53,7 @@ pub(crate) struct History {
 }
 
 /// A node's change to a new member ID.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct Replacement {
     /// The time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]

@@ -83,7 +83,6 @@ pub(crate) fn decide(condition: Condition, replacement: Result<(), NoReplacement
 }
 
 /// Returns whether a stopped member of a larger cluster would vote again if it were started.
-#[doc(hidden)]
 pub fn would_keep_its_vote(is_trusted: bool, has_all_data: bool) -> bool {
     let condition = Condition {
         is_trusted,
@@ -131,7 +130,6 @@ impl Component {
 
 /// One finding of a scrub.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct Damage {
     /// What is damaged: `identity`, `wal`, `snapshot`, `store` or `hash`.
     #[prost(string, tag = "1")]

@@ -97,9 +97,8 @@ impl Unlogged {
 #[cfg(test)]
 mod tests {
     use hstore_core::auth::Principal;
-    use hstore_core::command::GrantLease;
+    use hstore_core::command::{Command, GrantLease, Proposal};
     use hstore_core::id::{LogIndex, NodeId, Term};
-    use hstore_core::proposal::{Command, Proposal};
     use hstore_core::testing::MemoryView;
 
     use super::*;
@@ -118,7 +117,7 @@ mod tests {
         let (mut machine, mut view) = (Machine::default(), MemoryView::new());
         for command in std::iter::once(Command::TakeOverLeases(LEADER)).chain(commands) {
             let bytes = Proposal::new(Principal::Node, command).encode();
-            let Ok(_outcome) = machine.apply_proposal(&mut view, LogIndex(1), &bytes);
+            let Ok(_outcome) = machine.apply(&mut view, LogIndex(1), &bytes);
         }
         machine
     }

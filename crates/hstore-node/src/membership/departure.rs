@@ -59,7 +59,6 @@ pub(crate) enum Denial {
 }
 
 /// An announced departure. The node is not counted as in service until this is dropped.
-#[doc(hidden)]
 #[derive(Debug)]
 #[must_use]
 pub struct Leaving(Arc<AtomicUsize>);

@@ -7,12 +7,11 @@ use hstore_core::auth::Principal;
 use hstore_core::change::{
     Change, ChangeCommand, ChangeFailure, ChangeReply, Changed, Function, Query,
 };
-use hstore_core::command::RequestId;
+use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::functions::{self, Functions, SetFunction};
 use hstore_core::limits::Limits;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Refusal, Reply};
+use hstore_core::outcome::{Refusal, Reply};
 use hstore_core::validate;
 use hstore_core::write_options::WriteOptions;
 use hstore_wasm::Module;

@@ -10,7 +10,6 @@ use super::Node;
 use crate::error::NodeError;
 
 /// The changes to list.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ChangeQuery {
     /// The keys. The caller has checked the permission to read them.
@@ -24,7 +23,6 @@ pub struct ChangeQuery {
 }
 
 /// Some consecutive changes.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ChangePage {
     /// Each key and revision, and whether it is a deletion. The newest is first.
@@ -35,7 +33,6 @@ pub struct ChangePage {
     pub is_partial: bool,
 }
 
-#[doc(hidden)]
 impl Node {
     /// Searches the local history.
     pub async fn recent_changes(

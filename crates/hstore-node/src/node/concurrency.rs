@@ -64,7 +64,6 @@ impl Node {
     }
 
     /// Like [`Node::claim`], but all writes go through `writer`.
-    #[doc(hidden)]
     pub fn claim_through(
         &self,
         writer: ClaimWriter,

@@ -15,7 +15,6 @@ use crate::status::SlowLink;
 
 /// A node's connectivity, and its failures since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HealthStats {
     /// The peers with recent contact in both directions.
     pub linked_peers: BTreeSet<NodeId>,
@@ -65,14 +64,12 @@ impl Node {
     }
 
     /// Returns the members that fall further behind this leader.
-    #[doc(hidden)]
     pub fn slow_links(&self) -> Vec<SlowLink> {
         self.shared.slow_links.lock().clone()
     }
 
     /// Returns the peers that respond to heartbeats but would get no entries from this node, by
     /// name and with the symptom.
-    #[doc(hidden)]
     pub fn faulty_links(&self) -> Vec<(String, String)> {
         let links = self.shared.monitor.faulty_links().into_iter();
         links
@@ -81,14 +78,12 @@ impl Node {
     }
 
     /// Returns the names of the voters whose stalled replication keeps this leader from committing.
-    #[doc(hidden)]
     pub fn blocking_voters(&self) -> Vec<String> {
         let voters = self.shared.blocking_voters.lock().clone();
         voters.into_iter().map(|it| self.name_of(it)).collect()
     }
 
     /// Returns why this node's writes fail although it has a leader, if they do.
-    #[doc(hidden)]
     pub fn write_problem(&self) -> Option<&'static str> {
         let (consensus, monitor) = (&self.shared.consensus, &self.shared.monitor);
         let leader = consensus.leader()?;
@@ -109,7 +104,6 @@ impl Node {
     }
 
     /// Returns whether this node's index exceeds its budget, while a majority has more memory.
-    #[doc(hidden)]
     pub fn is_short_of_memory(&self) -> bool {
         self.shared
             .consensus
@@ -119,13 +113,11 @@ impl Node {
     }
 
     /// Returns whether this node has stopped following its leader for lack of memory.
-    #[doc(hidden)]
     pub fn is_out_of_memory(&self) -> bool {
         self.shared.consensus.is_out_of_memory()
     }
 
     /// Returns whether `member` is known to have only its reserve of disk space left.
-    #[doc(hidden)]
     pub fn is_short_of_space(&self, member: NodeId) -> bool {
         self.shared.capacity.is_short_of_space(member)
     }

@@ -15,7 +15,6 @@ use crate::raft::Consensus;
 /// How long open streams outlast the refusal of new requests. Moving them is expensive.
 const STREAM_GRACE: Duration = Duration::from_secs(3);
 
-#[doc(hidden)]
 impl Node {
     /// Returns the lag of the learners that have responded to the current leader, by node ID.
     pub async fn learner_lags(&self, deadline: Instant) -> Option<BTreeMap<u64, u64>> {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::machine::Machine;
-use hstore_core::outcome::LeaseReply;
-use hstore_core::proposal::Command;
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::outcome::{LeaseReply, Outcome, Reply};
 use hstore_core::version::ClusterVersion;
 use hstore_storage::store::{LeaseEnd, Store};
 use tokio::time::Instant;
@@ -15,13 +14,12 @@ use tokio::time::Instant;
 use super::Node;
 use crate::error::NodeError;
 use crate::read::response_budget::ResponsePermit;
-use crate::status::Recovered;
-use crate::status::{Consistency, Header, Lease};
+use crate::status::{Consistency, Header, Lease, Recovered};
 
 impl Node {
     /// Resets a lease to its full TTL, with the outcome and guarantees of [`Command::RenewLease`].
     /// If the lease was renewed recently, this waits for a quorum but not for the log.
-    pub async fn keep_lease_alive(
+    pub async fn renew_lease(
         &self,
         principal: &Principal,
         lease: i64,
@@ -79,7 +77,6 @@ impl Node {
     }
 
     /// Like [`Node::lease`], with the keys if there is a permit for them.
-    #[doc(hidden)]
     pub async fn lease_within(
         &self,
         principal: &Principal,
@@ -147,7 +144,6 @@ impl Node {
     }
 
     /// Like [`Node::leases`], but the caller holds the permit.
-    #[doc(hidden)]
     pub async fn leases_within(
         &self,
         principal: &Principal,
@@ -177,7 +173,6 @@ impl Node {
 
     /// Sets the function that is called for each lease that ends while this node leads. It is not
     /// called again when the log is replayed.
-    #[doc(hidden)]
     pub fn observe_lease_ends(
         &self,
         observer: impl Fn(&Store, &LeaseEnd<'_>) + Send + Sync + 'static,

@@ -40,7 +40,6 @@ const RETENTION_MAX: Duration = Duration::from_mins(10);
 const BATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The result of a range read, which is consumed in order.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct List {
     pub more: bool,
@@ -61,7 +60,6 @@ pub struct List {
     pace: Option<(Instant, usize)>,
 }
 
-#[doc(hidden)]
 impl Node {
     /// Like [`Node::range_within`], for a response that is sent as it is encoded.
     pub async fn list(

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use hstore_core::alarm::{Alarm, AlarmChange};
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::outcome::Refusal;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::outcome::{Refusal, Reply};
 use hstore_storage::store::{HashWalk, KeyHash, Store, StoreFault};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -88,7 +87,6 @@ impl Node {
     }
 
     /// Like [`Node::defragment`], but waits for the result. The work continues after an error.
-    #[doc(hidden)]
     pub async fn defragment_and_wait(&self, deadline: Instant) -> Result<(), NodeError> {
         let shared = &self.shared;
         let compacted = shared.store().stats().compacted;
@@ -111,13 +109,6 @@ impl Node {
             sleep(DEFRAGMENT_POLL).await;
         }
         Err(NodeError::Timeout)
-    }
-
-    /// Sets whether the quota works as in etcd: new data counts with its uncompressed size, and an
-    /// alarm lasts until it is disarmed.
-    #[deprecated(note = "use `NodeOptions::strict_quota_below_bytes`")]
-    pub fn set_strict_quota(&self, is_strict: bool) {
-        self.shared.capacity.set_strict_quota(is_strict);
     }
 
     /// Waits until the history compacted up to `revision` has been removed from this node's disk.

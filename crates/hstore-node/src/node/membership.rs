@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{ClusterId, Incarnation, NodeId};
+use hstore_core::id::{Incarnation, NodeId};
 use hstore_core::membership::Member;
 use hstore_core::peer_url::{uses_tls, with_scheme};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
@@ -109,12 +109,6 @@ impl Node {
     /// another address. If it fails, the node alternates between it and the recorded address.
     pub fn hint_peer_address(&self, node: NodeId, address: String) {
         self.shared.directory.hint_address(node, address);
-    }
-
-    /// Adds a cluster that this one has replaced.
-    #[deprecated(note = "use `NodeOptions::replaced_clusters`")]
-    pub fn fence_cluster(&self, cluster: ClusterId) {
-        self.shared.directory.fence_cluster(cluster);
     }
 
     /// Changes a member's peer address. A running member overrides it with the one that it

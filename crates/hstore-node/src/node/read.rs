@@ -6,10 +6,9 @@ use bytes::Bytes;
 use hstore_core::auth::{Auth, Principal};
 use hstore_core::command::Txn;
 use hstore_core::id::Revision;
-use hstore_core::outcome::Refusal;
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::record::Record;
-use hstore_core::reply::{Outcome, Reply};
 use hstore_storage::store::{HistoryRefusal, Page, PageRequest, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -42,7 +41,6 @@ impl Node {
 
     /// Like [`Node::response_permit`], but a read waits for memory until `deadline`. If the response
     /// will be copied, `cost` converts the size of a key or value to its charge.
-    #[doc(hidden)]
     pub fn waiting_permit(
         &self,
         deadline: Instant,
@@ -72,7 +70,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(Header, Result<Page, Refusal>), NodeError> {
         self.shared.barrier.wait(consistency, deadline).await?;
-        let client = ClientId::of(&request.author);
+        let client = ClientId::of(&request.principal);
         let read = move |store: &Store| store.page(&request);
         let (revision, page) = client.scope(self.shared.read_long(deadline, read)).await?;
         self.shared.check_alive()?;
@@ -102,7 +100,6 @@ impl Node {
     }
 
     /// Like [`Node::history`], but the caller holds the permit.
-    #[doc(hidden)]
     pub async fn history_within(
         &self,
         principal: &Principal,
@@ -136,7 +133,6 @@ impl Node {
     }
 
     /// Runs a [read-only](Txn::is_read_only) transaction as a linearizable read.
-    #[doc(hidden)]
     pub async fn read_txn(
         &self,
         principal: &Principal,

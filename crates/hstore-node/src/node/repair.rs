@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
-use hstore_core::proposal::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
@@ -50,7 +50,6 @@ impl Node {
 
     /// Removes the values that were compacted at `revision` from this node's files. Returns the
     /// places that may still hold one.
-    #[doc(hidden)]
     pub async fn erase(
         &self,
         principal: &Principal,
@@ -117,13 +116,11 @@ impl Node {
     }
 
     /// Returns why this node is out of service until it has rejoined under a new ID, if it is.
-    #[doc(hidden)]
     pub fn pending_replacement(&self) -> Option<&str> {
         self.shared.consensus.fence.reason()
     }
 
     /// Returns how often this data directory has changed its ID, and the changes of the last day.
-    #[doc(hidden)]
     pub fn replacements(&self) -> (u64, Vec<Replacement>) {
         let history = self.shared.files.history.lock();
         let recent = history.recent_replacements(self.shared.env.clock.since_epoch());

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::id::Incarnation;
 use hstore_core::membership::Member;
-use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::time::{Instant, sleep};
 

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::ReserveNode;
+use hstore_core::command::{Command, ReserveNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{Incarnation, NodeId};
 use hstore_core::machine::Reservation;
 use hstore_core::membership::Membership;
+use hstore_core::outcome::Reply;
 use hstore_core::peer_url::{host_port, is_url};
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
 use hstore_core::topology::{Topology, Urls};
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
@@ -24,7 +23,6 @@ use crate::status::Allocation;
 
 /// All members. An added member is in exactly one of the fields until it is removed.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Roster {
     /// The members that have joined.
     pub membership: Membership,
@@ -61,7 +59,6 @@ impl Node {
     }
 
     /// Returns the members' URLs and the cluster's predecessors, including this node's own.
-    #[doc(hidden)]
     pub fn topology(&self) -> Arc<Topology> {
         let change = unpublished(&self.shared.local);
         let mut topology = self.shared.store().topology();
@@ -72,7 +69,6 @@ impl Node {
     }
 
     /// Catches up, and checks that `node`, or else a new member, may have all of `urls`.
-    #[doc(hidden)]
     pub async fn check_peer_urls(
         &self,
         node: Option<NodeId>,
@@ -86,7 +82,6 @@ impl Node {
     }
 
     /// Records the peer URLs of a member, which must include its address.
-    #[doc(hidden)]
     pub async fn assign_peer_urls(
         &self,
         principal: &Principal,

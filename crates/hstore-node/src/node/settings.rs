@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::membership::Membership;
 use hstore_core::options::{ChangeOptions, OPTIONS_MAX, Options, SetOption};
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::outcome::Reply;
 use hstore_core::settings::{
     ChangeSettings, SettingChange, SettingKey, SettingScope, SettingValue, Settings,
     SettingsVersion,

@@ -12,7 +12,6 @@ use super::Node;
 use crate::client::ClientId;
 use crate::error::NodeError;
 
-#[doc(hidden)]
 impl Node {
     /// Returns the stamp of each change in the local history. `principal` must be able to read the keys.
     pub async fn stamps(

@@ -48,7 +48,6 @@ impl Node {
     ///
     /// The server and the simulators start their nodes with this function. A task that a server's
     /// node needs belongs here and not in the server, where no simulation would run it.
-    #[doc(hidden)]
     pub async fn start_supervised(
         options: NodeOptions,
         env: Env,

@@ -104,7 +104,6 @@ impl Node {
     }
 
     /// Returns this node's ID.
-    #[doc(hidden)]
     pub fn id(&self) -> NodeId {
         self.shared.identity.node
     }

@@ -45,7 +45,6 @@ impl Node {
     }
 
     /// Announces a stop. Unless it is forced, fails if the cluster would lose its quorum.
-    #[doc(hidden)]
     pub async fn prepare_stop(&self, is_forced: bool) -> Result<Leaving, NodeError> {
         let (members, own) = (&self.shared.members, [self.shared.identity.node]);
         if is_forced {
@@ -61,7 +60,6 @@ impl Node {
     }
 
     /// Returns whether these members could all stop now without ending the quorum.
-    #[doc(hidden)]
     pub async fn may_stop(&self, nodes: &[NodeId], deadline: Instant) -> Result<bool, NodeError> {
         let asking = self.shared.members.would_permit(Departure::Stop(nodes));
         let result = timeout_at(deadline, asking).await;

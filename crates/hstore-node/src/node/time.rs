@@ -28,7 +28,6 @@ struct Search {
     is_doubtful: bool,
 }
 
-#[doc(hidden)]
 impl Node {
     /// Returns the cluster's time.
     pub fn cluster_time(&self) -> ClusterTime {

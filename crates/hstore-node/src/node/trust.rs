@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::command::Command;
+use hstore_core::outcome::Reply;
 use hstore_core::trust::{ReplaceTrust, TRUST_BYTES_MAX, TrustDocument};
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -34,13 +34,11 @@ impl Node {
     }
 
     /// Reads the state of the cluster's upgrade linearizably.
-    #[doc(hidden)]
     pub async fn upgrade_status(&self, deadline: Instant) -> Result<UpgradeStatus, NodeError> {
         self.shared.upgrade(UpgradeOp::Status, deadline).await
     }
 
     /// Ends the rollback window, if there is one. Fails unless every member runs the new release.
-    #[doc(hidden)]
     pub async fn finish_upgrade(&self, deadline: Instant) -> Result<UpgradeStatus, NodeError> {
         self.shared.upgrade(UpgradeOp::Finish, deadline).await
     }

@@ -10,7 +10,6 @@ use super::concurrency::CLAIMS_MAX;
 impl Node {
     /// Measures the limits without blocking. Omits the replicated ones while an entry is being
     /// applied.
-    #[doc(hidden)]
     pub fn usage(&self) -> Vec<Usage> {
         let (shared, store) = (&self.shared, self.shared.store());
         let quota_bytes = shared.local.effective().quota_bytes.unwrap_or(0);

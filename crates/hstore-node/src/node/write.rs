@@ -1,7 +1,7 @@
 //! Writes. `propose::acknowledge` delivers their outcomes.
 
-use hstore_core::proposal::Proposal;
-use hstore_core::reply::Outcome;
+use hstore_core::command::Proposal;
+use hstore_core::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::Node;

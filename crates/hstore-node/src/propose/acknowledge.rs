@@ -5,7 +5,7 @@
 
 use hstore_core::change::ChangeReply;
 use hstore_core::injected_bugs::{self, Bug};
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -169,8 +169,8 @@ impl Batcher {
 #[cfg(test)]
 mod tests {
     use hstore_core::auth::Principal;
+    use hstore_core::command::{Command, Proposal};
     use hstore_core::id::{Incarnation, NodeId};
-    use hstore_core::proposal::{Command, Proposal};
 
     use super::*;
     use crate::propose::Share;

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use hstore_core::codec::is_function_call;
 use hstore_core::id::NodeId;
 use hstore_core::machine::RESPONSE_BYTES_MAX;
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::outcome::{Outcome, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -152,8 +152,8 @@ mod tests {
     use std::time::Duration;
 
     use hstore_core::id::{NodeId, Revision};
+    use hstore_core::outcome::{Outcome, Reply};
     use hstore_core::record::{Meta, Record};
-    use hstore_core::reply::{Outcome, Reply};
     use tokio::sync::mpsc;
     use tokio::time::{Instant, sleep};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use hstore_core::version::ClusterVersion;
 use hstore_storage::store::Store;
 use tokio::time::Instant;

@@ -124,7 +124,7 @@ mod tests {
 
     use hstore_core::change::ChangeReply;
     use hstore_core::id::Revision;
-    use hstore_core::reply::{Outcome, Refusal, Reply};
+    use hstore_core::outcome::{Outcome, Refusal, Reply};
     use tokio::sync::Semaphore;
 
     use super::*;

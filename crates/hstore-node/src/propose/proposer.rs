@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hstore_core::id::NodeId;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

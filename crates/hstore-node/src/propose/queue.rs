@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::capacity::{self, Usage};
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 

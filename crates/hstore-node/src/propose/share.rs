@@ -1,6 +1,6 @@
 //! Estimates the cost of a proposal, in bytes of a plain put that take as long to process.
 
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::command::{Command, Proposal};
 
 use crate::client::ClientId;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 
 use crate::raft::wire::LogIdWire;
 

@@ -17,7 +17,6 @@ use super::consensus::Consensus;
 
 /// A committed log entry, without any command that carries the trust document.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct CommittedEntry {
     /// The entry.
     pub entry: LogEntry,

@@ -11,8 +11,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use hstore_core::auth::{AuthCommand, CredentialsCommand};
 use hstore_core::codec::{self, Batch, BatchSummary};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::LeaseTime;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::stamp::WallTime;
 use hstore_core::version::ClusterVersion;
 use openraft::EntryPayload;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hstore_core::auth::Auth;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use hstore_core::settings::Settings;
 use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_core::trust::TrustDocument;

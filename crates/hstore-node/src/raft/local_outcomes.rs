@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use hstore_core::id::LogId;
 use hstore_core::injected_bugs::ExtensionBug;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use tokio::sync::oneshot;
 
 use super::types::{LogIdWire, core_log_id, decode_log_id};

@@ -425,7 +425,6 @@ impl<'a> Recovery<'a> {
 
 /// Returns whether a node that has `entry` must have saved a later vote than `saved`. It saves its
 /// leader's vote before it accepts an entry. A restored snapshot has term 0, and no leader.
-#[doc(hidden)]
 pub fn is_vote_outdated(saved: Option<&[u8]>, entry: LogId) -> bool {
     let saved = saved.and_then(|bytes| decode_vote(bytes).ok());
     entry.term > Term(0) && saved.is_none_or(|vote| vote.leader_id < raft_log_id(entry).leader_id)

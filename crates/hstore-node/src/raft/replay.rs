@@ -13,11 +13,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hstore_core::codec::{Batch, BatchSummary, decode_membership};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::membership::Membership;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::version::ClusterVersion;
 use hstore_storage::disk::Disk;
 use hstore_storage::engine::EngineSource;
@@ -137,12 +137,11 @@ impl Replay {
             }
             Err(CodecError::Malformed(_)) => return Err(ReplayError::Malformed(id.index)),
         };
-        self.store.apply_entry(id, item)?;
+        self.store.apply(id, item)?;
         Ok(ControlFlow::Continue(()))
     }
 
     /// Returns the valid commands of an entry.
-    #[doc(hidden)]
     pub fn commands(entry: &LogEntry) -> Vec<Command> {
         let Ok(Body::Batch(bytes)) = codec::decode_body(&entry.payload) else {
             return Vec::new();
@@ -196,7 +195,6 @@ impl Replay {
 
 /// A failure of a [`Replay`].
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReplayError {
     /// An entry does not follow the last applied one.
     #[error("the log has a gap: expected entry {expected}, found entry {found}")]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hstore_core::capacity::{self, Usage};
 use hstore_core::machine::RESPONSE_BYTES_MAX;
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::outcome::{Outcome, Reply};
 use hstore_storage::store::ResponseBudget as _;
 
 use crate::config::ResponseLimits;

@@ -18,7 +18,7 @@ use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, NodeId, Term};
 use hstore_core::membership::Membership;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use hstore_core::settings::Settings;
 use hstore_core::trust::TrustDocument;
 use hstore_core::version::ClusterVersion;
@@ -216,7 +216,7 @@ impl StateMachine {
                 .run(move || store.apply_broad_entry(id, item))
                 .await?
         } else {
-            self.store.apply_entry(id, item)
+            self.store.apply(id, item)
         };
         if applied.as_ref().is_err_and(StoreFault::is_damage) {
             self.hold.failed_entry.get_or_init(|| id.index);

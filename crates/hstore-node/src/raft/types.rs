@@ -8,7 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use openraft::alias::{LogIdOf, StoredMembershipOf};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::vote::RaftLeaderId;

@@ -204,19 +204,16 @@ impl ResponsePermit {
     }
 
     /// Returns whether nothing is charged.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.used.load(Ordering::Relaxed) == 0
     }
 
     /// Returns whether a connection other than the current one is waiting for response memory.
-    #[doc(hidden)]
     pub fn is_another_connection_waiting(&self) -> bool {
         self.pool.waiting.is_used_by_another(ClientId::current())
     }
 
     /// Calls `build`, which returns `None` if its result does not fit, until there is memory.
-    #[doc(hidden)]
     pub async fn build<T>(&self, build: impl Fn() -> Option<T>) -> Result<T, NodeError> {
         if let Some(built) = build() {
             return Ok(built);

@@ -81,7 +81,7 @@ mod tests {
         let store = open_store(Arc::new(MemoryDisk::new()));
         let puts = [("a", 1), ("b", value_bytes), ("c", 1)];
         let puts = puts.map(|(key, bytes)| put(key, &"v".repeat(bytes)));
-        store.apply_entry(LogId::default(), batch(puts)).unwrap();
+        store.apply(LogId::default(), batch(puts)).unwrap();
         store
     }
 

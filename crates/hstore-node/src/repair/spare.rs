@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::command::Command;
 use hstore_core::id::{NodeId, Term};
 use hstore_core::membership::{Member, Membership};
-use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingKey};
 use tokio::time::{sleep, timeout};
 
@@ -21,8 +21,7 @@ use crate::capacity::Capacity;
 use crate::membership::leader::Members;
 use crate::peer::Monitor;
 use crate::propose::InternalProposer;
-use crate::raft::ChangeError;
-use crate::raft::Consensus;
+use crate::raft::{ChangeError, Consensus};
 use crate::status::Role;
 
 const POLL: Duration = Duration::from_secs(1);

@@ -15,7 +15,6 @@ const PEER_HASHES_MAX: usize = 16;
 
 /// The settings of self-repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairConfig {
     /// The pause between scrubs, or `None` to scrub only on request.
     pub scrub_interval: Option<Duration>,
@@ -24,7 +23,6 @@ pub struct RepairConfig {
     /// How long a voter must be dead before a learner replaces it, or `None` for never.
     pub replace_voter_after: Option<Duration>,
     /// How often the node may rejoin under a new ID within a day.
-    #[doc(hidden)]
     pub replacements_per_day: u32,
 }
 
@@ -41,7 +39,6 @@ impl Default for RepairConfig {
 
 /// The progress of the running scrub and the result of the last one. It survives restarts.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct ScrubStatus {
     /// Whether a scrub or a repair is requested or in progress.
     #[prost(bool, tag = "1")]

@@ -18,7 +18,6 @@ const WARNING_BYTES_MAX: usize = 1024;
 
 /// The state of continuous backup, as the leader sees it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct ArchiveStatus {
     /// The directory or URL of the backup.
     #[prost(string, tag = "1")]

@@ -3,10 +3,10 @@
 //! Without the `planted` feature these functions have no effect.
 
 use hstore_core::auth::Principal;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal};
+use hstore_core::outcome::{Outcome, Refusal};
 
 use super::Shared;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::Command;
 use hstore_core::id::Incarnation;
-use hstore_core::proposal::Command;
-use hstore_core::reply::{Refusal, Reply};
+use hstore_core::outcome::{Refusal, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::Shared;

@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Delete, Operation, Put, Txn};
+use hstore_core::command::{Command, Delete, Operation, Put, Txn};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::range::Range;
 use hstore_storage::store::{PageRequest, Store};
 use tokio::time::Instant;
@@ -51,7 +50,7 @@ impl Shared {
     ) -> Result<(), NodeError> {
         while let Some((keys, revision)) = needed.0.pop() {
             let request = PageRequest {
-                author: principal.clone(),
+                principal: principal.clone(),
                 keys: keys.clone(),
                 revision,
                 keys_max: PAGE_KEYS,

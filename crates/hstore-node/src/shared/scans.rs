@@ -7,15 +7,13 @@
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::Compare;
+use hstore_core::command::{Command, Compare, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::machine::{RECORD_BYTES, SCANNED_BYTES_MAX};
-use hstore_core::outcome::Refusal as ReadRefusal;
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::prepared::{PreparedTxn, Verified};
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
-use hstore_core::reply::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
 use hstore_storage::store::{KeyCounts, PageRequest, ResponseBudget as _, Store};
 use tokio::time::Instant;
@@ -156,7 +154,7 @@ impl Verifier<'_> {
         let mut keys = compare.keys.clone();
         loop {
             let request = PageRequest {
-                author: self.principal.clone(),
+                principal: self.principal.clone(),
                 keys: keys.clone(),
                 revision: Revision(0),
                 keys_max: PAGE_KEYS,
@@ -166,7 +164,7 @@ impl Verifier<'_> {
             let read = move |store: &Store| store.page(&request);
             let page = match self.shared.read_long(self.deadline, read).await?.1 {
                 Ok(page) => page,
-                Err(ReadRefusal::Compacted { .. }) => continue,
+                Err(Refusal::Compacted { .. }) => continue,
                 // Only the state machine knows the permissions that count.
                 Err(_denied) => return Ok(Verified::Below(Bytes::new())),
             };

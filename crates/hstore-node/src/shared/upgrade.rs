@@ -22,7 +22,6 @@ use crate::rollback_window::WindowLength;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The state of a cluster's upgrade.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct UpgradeStatus {
     /// The cluster version.

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::RequestId;
+use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::version::ClusterVersion;
 use hstore_storage::store::KeyCounts;
 use tokio::time::{Instant, timeout_at};

@@ -112,7 +112,7 @@ impl Hub {
             return;
         };
         let authorized = auth.map_or(Ok(()), |auth| {
-            auth.check_read(&request.author, &request.keys)
+            auth.check_read(&request.principal, &request.keys)
         });
         let admitted = authorized
             .map_err(WatchRefusal::Denied)

@@ -187,7 +187,7 @@ impl State {
 
     pub(super) fn cancel_if_denied(&mut self, key: WatcherKey, revision: Revision) {
         if let (Some(auth), Some(Watcher { request, .. })) = (&self.auth, self.watchers.get(&key))
-            && let Err(refusal) = auth.check_read(&request.author, &request.keys)
+            && let Err(refusal) = auth.check_read(&request.principal, &request.keys)
         {
             self.cancel(key, CancelReason::Denied(refusal), revision);
         }

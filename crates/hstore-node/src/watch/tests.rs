@@ -15,17 +15,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use hstore_core::command::Compact;
+use hstore_core::command::{Command, Compact};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::record::Record;
 use hstore_storage::disk::Disk as _;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::store::{HistoryRead, Progress, Store};
 
-use super::{Delivery, Event, HistorySource, WatchRequest, WatchStream};
-use super::{Hub, WatchLimits};
+use super::{Delivery, Event, HistorySource, Hub, WatchLimits, WatchRequest, WatchStream};
 use crate::env::{InlineExecutors, ReadPool};
 use crate::runtime::Shutdown;
 use crate::testing::{ManualExecutors, batch, delete, log_id, open_store, put};
@@ -64,7 +62,7 @@ impl Fixture {
     fn apply(&mut self, commands: impl IntoIterator<Item = Command>) {
         let id = log_id(self.next);
         self.next += 1;
-        self.store.apply_entry(id, batch(commands)).unwrap();
+        self.store.apply(id, batch(commands)).unwrap();
     }
 
     fn put(&mut self, key: &str, value: &str) {

@@ -16,7 +16,7 @@ pub type WatchId = i64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchRequest {
     /// The principal. The watch is canceled if it loses read permission for the keys.
-    pub author: Principal,
+    pub principal: Principal,
     /// The keys to watch.
     pub keys: KeyRange,
     /// The first revision to deliver, which may be in the future. 0 starts after the store's
@@ -40,7 +40,7 @@ impl WatchRequest {
     /// Creates a request, with the node as principal, to watch `keys` from now on.
     pub fn new(keys: KeyRange) -> WatchRequest {
         WatchRequest {
-            author: Principal::Node,
+            principal: Principal::Node,
             keys,
             start: Revision(0),
             id: 0,

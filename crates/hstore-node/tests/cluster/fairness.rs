@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Compare, CompareTarget, Operation, Put, Relation, RequestId, Txn};
+use hstore_core::command::{
+    Command, Compare, CompareTarget, Operation, Proposal, Put, Relation, RequestId, Txn,
+};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::outcome::{Outcome, Reply};
 use hstore_core::range::Range;
-use hstore_core::reply::{Outcome, Reply};
 use hstore_core::version::ClusterVersion;
 use hstore_node::{ClientId, Consistency, Node};
 use tokio::time::sleep;

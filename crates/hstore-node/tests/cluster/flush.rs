@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_core::command::Command;
 use hstore_core::id::Incarnation;
-use hstore_core::proposal::Command;
 use hstore_node::Identity;
 use tokio::time::timeout;
 

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_core::capacity::{LEASES, Usage};
-use hstore_core::command::GrantLease;
-use hstore_core::proposal::Command;
+use hstore_core::command::{Command, GrantLease};
 use hstore_node::Node;
 use tokio::time::sleep;
 

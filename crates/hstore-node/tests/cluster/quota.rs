@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use hstore_core::command::Put;
-use hstore_core::proposal::Command;
+use hstore_core::command::{Command, Put};
 use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
 use hstore_node::Node;
 use tokio::time::sleep;

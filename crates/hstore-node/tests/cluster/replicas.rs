@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
-use hstore_core::proposal::Command;
 use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
 use hstore_node::{Node, NodeOptions};
 use tokio::time::{sleep, timeout};

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Delete, Put};
+use hstore_core::command::{Command, Delete, Proposal, Put};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_node::{Consistency, Delivery, Halt, Node, StopReason, WatchRequest};
 use tokio::time::{sleep, timeout_at};

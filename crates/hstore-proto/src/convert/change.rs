@@ -20,7 +20,6 @@ pub fn to_wire(key: Bytes, function: Function, query: Query) -> ChangeRequest {
         Function::MergePatch(patch) => WireFunction::MergePatch(patch),
         Function::JsonPatch(patch) => WireFunction::JsonPatch(patch),
         Function::User { name, argument } => WireFunction::Call(FunctionCall { name, argument }),
-        _unknown => return ChangeRequest::default(),
     };
     let query = match query {
         Query::NewValue => None,
@@ -28,7 +27,6 @@ pub fn to_wire(key: Bytes, function: Function, query: Query) -> ChangeRequest {
         Query::Nothing => Some(WireQuery::Select(ChangeResult::Nothing.into())),
         Query::Pointer(pointer) => Some(WireQuery::Pointer(pointer)),
         Query::Function(argument) => Some(WireQuery::QueryArgument(argument)),
-        _unknown => return ChangeRequest::default(),
     };
     ChangeRequest {
         key,

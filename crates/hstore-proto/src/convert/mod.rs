@@ -11,5 +11,3 @@ pub mod reply;
 pub mod request;
 pub mod response;
 pub mod watch;
-
-pub use crate::deprecated::in_convert::*;

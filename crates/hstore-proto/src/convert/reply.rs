@@ -8,7 +8,6 @@ use hstore_core::outcome::Reply;
 use hstore_core::range::RangeResult;
 use hstore_core::record::{Meta, Record};
 
-pub use crate::deprecated::in_convert_reply::*;
 use crate::etcdserverpb::response_op::Response;
 use crate::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
@@ -175,11 +174,11 @@ mod tests {
         let at = Revision(9);
         let result = range(response::range(header(), read.clone()));
         assert_eq!(result, Ok((at, Reply::Range(read))));
-        let converted = response::for_put(header(), put.clone().into()).map(super::put);
+        let converted = response::put(header(), put.clone()).map(super::put);
         assert_eq!(converted, Ok(Ok((at, put))));
-        let converted = response::for_delete(header(), delete.clone().into()).map(super::delete);
+        let converted = response::delete(header(), delete.clone()).map(super::delete);
         assert_eq!(converted, Ok(Ok((at, delete))));
-        let converted = response::for_txn(header(), txn.clone().into()).map(super::txn);
+        let converted = response::txn(header(), txn.clone()).map(super::txn);
         assert_eq!(converted, Ok(Ok((at, txn))));
     }
 

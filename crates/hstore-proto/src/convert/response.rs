@@ -1,8 +1,8 @@
 //! Converts state machine results to protobuf responses.
 
+use hstore_core::outcome::Reply;
 use hstore_core::range::RangeResult;
 use hstore_core::record::Record;
-use hstore_core::reply::Reply;
 
 use crate::etcdserverpb::response_op::Response;
 use crate::etcdserverpb::{
@@ -12,8 +12,6 @@ use crate::etcdserverpb::{
 use crate::hstore::v1::HistoryRecord;
 use crate::mvccpb::event::EventType;
 use crate::mvccpb::{Event, KeyValue};
-
-pub use crate::deprecated::in_convert_response::*;
 
 /// A reply's type does not match its command, which indicates a state machine bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +29,7 @@ pub fn range(header: ResponseHeader, result: RangeResult) -> RangeResponse {
 }
 
 /// Builds a put response.
-pub fn for_put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongReply> {
+pub fn put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, WrongReply> {
     match reply {
         Reply::Put { previous } => Ok(PutResponse {
             header: Some(header),
@@ -42,7 +40,7 @@ pub fn for_put(header: ResponseHeader, reply: Reply) -> Result<PutResponse, Wron
 }
 
 /// Builds a delete response.
-pub fn for_delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeResponse, WrongReply> {
+pub fn delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeResponse, WrongReply> {
     match reply {
         Reply::Delete { deleted, previous } => Ok(DeleteRangeResponse {
             header: Some(header),
@@ -54,7 +52,7 @@ pub fn for_delete(header: ResponseHeader, reply: Reply) -> Result<DeleteRangeRes
 }
 
 /// Builds a transaction response.
-pub fn for_txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongReply> {
+pub fn txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, WrongReply> {
     let written = has_writes(&reply);
     let mut builder = TxnResponseBuilder {
         // Operations before the first write see the previous revision.
@@ -65,10 +63,7 @@ pub fn for_txn(header: ResponseHeader, reply: Reply) -> Result<TxnResponse, Wron
 }
 
 /// Builds a compaction response.
-pub fn for_compact(
-    header: ResponseHeader,
-    reply: &Reply,
-) -> Result<CompactionResponse, WrongReply> {
+pub fn compact(header: ResponseHeader, reply: &Reply) -> Result<CompactionResponse, WrongReply> {
     match reply {
         Reply::Compact => Ok(CompactionResponse {
             header: Some(header),
@@ -150,8 +145,8 @@ impl TxnResponseBuilder {
         };
         let response = match reply {
             Reply::Range(result) => Response::ResponseRange(range(header, result)),
-            Reply::Put { .. } => Response::ResponsePut(for_put(header, reply)?),
-            Reply::Delete { .. } => Response::ResponseDeleteRange(for_delete(header, reply)?),
+            Reply::Put { .. } => Response::ResponsePut(put(header, reply)?),
+            Reply::Delete { .. } => Response::ResponseDeleteRange(delete(header, reply)?),
             Reply::Txn { .. } => Response::ResponseTxn(self.txn(header, reply)?),
             _ => return Err(WrongReply),
         };

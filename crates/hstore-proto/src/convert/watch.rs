@@ -13,7 +13,6 @@ use hstore_core::validate::{self, Violation};
 use prost::Message;
 
 use super::keys;
-pub use crate::deprecated::in_convert_watch::*;
 use crate::etcdserverpb::watch_create_request::FilterType;
 use crate::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use crate::mvccpb::Event;

@@ -1,8 +1,4 @@
 //! Tests for converting state machine replies into etcd responses.
-#![allow(
-    deprecated,
-    reason = "the released functions call the current ones, so this tests both"
-)]
 
 use bytes::Bytes;
 use hstore_core::id::{NodeId, Revision};

@@ -17,7 +17,6 @@ pub enum BackupLocation {
 
 /// The parts of an `s3://` URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct S3Location {
     /// The bucket's name.
     pub bucket: String,

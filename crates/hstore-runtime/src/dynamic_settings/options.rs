@@ -19,7 +19,6 @@ const TEN_YEARS_MS: u64 = 3650 * 24 * 3_600_000;
 
 /// A cluster setting that is stored as a replicated option.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ClusterOption {
     /// The name of the setting and of the option.
     pub name: &'static str,
@@ -133,7 +132,6 @@ pub const AUDIT_PREFIXES: ClusterOption = ClusterOption {
 };
 
 /// The key prefixes whose reads the audit log records, separated by commas.
-#[doc(hidden)]
 pub const AUDIT_READ_PREFIXES: ClusterOption = ClusterOption {
     name: "audit-read-prefixes",
     help: "Key prefixes whose reads the audit log records, * for all, or \"off\"",

@@ -20,7 +20,6 @@ const VERSION: &str = "1";
 const RECORDS_BYTES_MAX: usize = 64 * 1024;
 
 /// Makes the records that the node in `data` has saved available to the lookups of this process.
-#[doc(hidden)]
 pub fn restore_addresses(data: &Path) {
     let resolver = Resolver::default();
     for (query, record) in read(data).unwrap_or_default() {

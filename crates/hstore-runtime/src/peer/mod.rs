@@ -20,9 +20,7 @@ mod transport;
 mod wire;
 
 pub use accept::{serve, serve_caller};
-#[doc(hidden)]
 pub use address_file::restore_addresses;
-#[doc(hidden)]
 pub use prepare::prepare_failover;
 pub use transport::PeerTransport;
 pub use wire::FrameReader;

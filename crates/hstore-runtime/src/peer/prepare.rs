@@ -28,7 +28,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prepares connections to all members that have a host name, and saves the records in `data`, until
 /// the node stops.
-#[doc(hidden)]
 pub async fn prepare_failover(node: Node, transport: PeerTransport, data: PathBuf) {
     tokio::select! {
         // The handle must not outlive the node.

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::options::ChangeOptions;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::settings::ChangeSettings;
 use hstore_node::Node;
 use hstore_runtime::dynamic_settings::expected::initial_changes;

@@ -24,9 +24,7 @@ use std::{io, path::Path, sync::Arc};
 use hstore_core::error::ErrorCode;
 
 pub(crate) use self::large_file::{SYNC_BYTES, UnlinkedFile, WRITEBACK_BYTES, remove_large};
-#[doc(hidden)]
 pub use self::small_file::{read_file, write_file};
-pub use crate::deprecated::in_disk::*;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +112,6 @@ pub trait File: Send + Sync {
     fn evict(&self, _offset: u64, _len: u64) {}
 
     /// Hints that a range will be read soon, without waiting for the device.
-    #[doc(hidden)]
     fn prefetch(&self, _offset: u64, _len: u64) {}
 
     /// Hints that a range should be written to the device, without waiting for that.
@@ -149,7 +146,6 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 }
 
 /// Returns whether a read failed because the device or the file system has lost the data.
-#[doc(hidden)]
 pub fn is_unreadable(error: &io::Error) -> bool {
     error
         .raw_os_error()
@@ -157,13 +153,11 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 }
 
 /// Returns whether `error` is ENFILE or EMFILE, which says nothing about the disk.
-#[doc(hidden)]
 pub fn lacks_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(23 | 24))
 }
 
 /// Returns the code of a failed file operation. `DataUnusable` is a shortage of descriptors.
-#[doc(hidden)]
 pub fn io_code(error: &io::Error) -> ErrorCode {
     if is_full(error) {
         ErrorCode::DiskFull

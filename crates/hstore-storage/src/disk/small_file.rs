@@ -6,7 +6,6 @@ use std::path::Path;
 use super::{Disk, OpenMode};
 
 /// Returns the contents of a file, or its first `bytes_max` bytes.
-#[doc(hidden)]
 pub fn read_file(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = vec![0; file.len()?.min(bytes_max) as usize];
@@ -15,7 +14,6 @@ pub fn read_file(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec
 }
 
 /// Replaces a file atomically and durably, through one with the suffix `.tmp`.
-#[doc(hidden)]
 pub fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_added_extension("tmp");
     let file = disk.open(&temporary, OpenMode::Create)?;

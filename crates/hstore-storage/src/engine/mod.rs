@@ -35,7 +35,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use crate::deprecated::in_engine::*;
 use hstore_core::error::ErrorCode;
 
 /// The maximum key length. Callers must not exceed it.

@@ -31,7 +31,6 @@ pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io:
 }
 
 /// Returns whether this process has waited for a descriptor in vain.
-#[doc(hidden)]
 pub fn has_run_out_of_descriptors() -> bool {
     HAS_RUN_OUT.load(Ordering::Relaxed)
 }

@@ -17,7 +17,6 @@ use super::replacement::{replace_file, sync_parent};
 use crate::{disk, scrub};
 
 /// A file in a data directory, with its copy.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct MirroredFile {
     /// The path within the data directory.

@@ -23,14 +23,11 @@ use std::{
 
 use rustix::fs::statvfs;
 
-#[doc(hidden)]
 pub use self::descriptors::has_run_out_of_descriptors;
 pub(crate) use self::descriptors::with_descriptor;
 pub use self::lock::{DirectoryLock, LockError};
-#[doc(hidden)]
 pub use self::mirrored::MirroredFile;
 pub use self::replacement::{FileReplacement, replace_file};
-pub use crate::deprecated::in_os::*;
 use crate::disk::{Disk, File, OpenMode, open_evicted};
 use crate::platform;
 

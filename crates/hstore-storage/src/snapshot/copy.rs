@@ -17,7 +17,6 @@ const FULL_BYTES_MAX: u64 = 4 << 20;
 
 /// Restores the newest snapshot from its copy, or the copy from the snapshot. Returns the path of
 /// the snapshot if it was restored. Nothing else may write a snapshot meanwhile.
-#[doc(hidden)]
 pub fn repair_from_copy(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, SnapshotError> {
     let (newest, copy) = (newest_unverified(disk, dir)?.snapshot, dir.join(COPY));
     if let Some(header) = verify(disk, &copy)?

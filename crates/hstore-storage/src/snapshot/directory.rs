@@ -94,7 +94,6 @@ fn newest(
 }
 
 /// Returns the snapshot file names, oldest first. A missing directory counts as empty.
-#[doc(hidden)]
 pub fn snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, SnapshotError> {
     let mut names = list(disk, dir)?;
     names.retain(|name| parse_file_name(name).is_some());

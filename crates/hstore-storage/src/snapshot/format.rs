@@ -17,7 +17,6 @@ use hstore_core::{
 use super::{CHUNK_BYTES_MAX, SnapshotHeader};
 
 /// The start of every snapshot file.
-#[doc(hidden)]
 pub const MAGIC: &[u8; 7] = b"hstsnap";
 /// The format version of a full snapshot.
 pub(super) const FULL_VERSION: u8 = 1;

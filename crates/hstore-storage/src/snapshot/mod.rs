@@ -28,13 +28,10 @@ use hstore_core::{
 };
 
 pub(crate) use self::copy::COPY;
-#[doc(hidden)]
 pub use self::copy::repair_from_copy;
 pub(crate) use self::copy::save_copy;
 use self::directory::TEMPORARY_SUFFIX;
-#[doc(hidden)]
 pub use self::directory::snapshots;
-#[doc(hidden)]
 pub use self::format::MAGIC;
 pub(crate) use self::reader::check_preamble;
 pub(crate) use self::stream::{StreamDecoder, StreamEncoder, chunked_len};

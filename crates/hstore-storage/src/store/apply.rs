@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use hstore_core::auth::{NAME_BYTES_MAX, Principal};
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::command::{Command, Proposal};
 use hstore_core::stamp::Stamp;
 
 use hstore_core::codec::Batch;
@@ -21,8 +21,8 @@ use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::injected_bugs::{self, Bug};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
+use hstore_core::outcome::Outcome;
 use hstore_core::record::{Meta, Position, Record};
-use hstore_core::reply::Outcome;
 use hstore_core::version::ClusterVersion;
 
 use super::{ApplyItem, KeyCounts, LeaseEnd, NOT_POISONED, Store, StoreFault};
@@ -34,20 +34,19 @@ impl Store {
     /// Applies a log entry and returns one outcome per proposal. Must not be called concurrently.
     ///
     /// Accesses the disk only when a command reads a value that is not in memory.
-    pub fn apply_entry(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
+    pub fn apply(&self, id: LogId, item: ApplyItem) -> Result<Vec<Outcome>, StoreFault> {
         self.apply_with(id, item, None)
     }
 
-    /// Like [`Store::apply_entry`], for an entry that may delete any number of keys. Tombstones that
+    /// Like [`Store::apply`], for an entry that may delete any number of keys. Tombstones that
     /// do not fit in the write buffer are written to disk while the entry is being applied.
-    #[doc(hidden)]
     pub fn apply_broad_entry(
         &self,
         id: LogId,
         item: ApplyItem,
     ) -> Result<Vec<Outcome>, StoreFault> {
         if self.tombstone_bytes_max(&item) <= self.setup.recent_bytes_max as u64 {
-            return self.apply_entry(id, item);
+            return self.apply(id, item);
         }
         // The lock is held until the flush, so that no saved state lists part of the entry's blocks.
         self.with_writer(|writer| {
@@ -216,7 +215,7 @@ fn apply_batch(
     };
     let mut outcomes = Vec::with_capacity(proposals.len());
     for proposal in &proposals {
-        outcomes.push(machine.apply_proposal(view, index, proposal)?);
+        outcomes.push(machine.apply(view, index, proposal)?);
     }
     if injected_bugs::is_enabled(Bug::OutcomesOutOfOrder) {
         outcomes.reverse();

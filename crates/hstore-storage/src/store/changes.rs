@@ -27,7 +27,6 @@ const PERIOD_GROWTH: i64 = 32;
 const NEWEST_KEY_BYTES_MAX: usize = 4 << 20;
 
 /// Some changes in the order of a search, without their values.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ChangeList {
     pub changes: Vec<(Bytes, Meta)>,
@@ -112,7 +111,6 @@ impl Store {
     }
 
     /// Returns up to `limit` changes to `keys` that precede revision `before`, newest first.
-    #[doc(hidden)]
     pub fn newest_changes(
         &self,
         keys: &KeyRange,

@@ -104,7 +104,6 @@ impl Store {
 
     /// Returns the compaction revision up to which a pass has removed the dead records, and how
     /// often a rewrite has lacked disk space. Blocks during a compaction step.
-    #[doc(hidden)]
     pub fn full_reclaim_progress(&self) -> (Revision, u64) {
         let compactor = self.lock_compactor();
         (compactor.passed, compactor.stalls)
@@ -136,7 +135,6 @@ impl Store {
 
     /// Returns the segment files that are not part of the store. A manifest, a stream or a rewrite
     /// still holds them.
-    #[doc(hidden)]
     pub fn detached_segments(&self) -> BTreeSet<u32> {
         let (mut numbers, shared) = (self.segments.numbers(), self.read());
         numbers.retain(|number| shared.directory.segment(*number).is_none());

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use hstore_core::auth::Principal;
-use hstore_core::command::{Operation, Txn};
+use hstore_core::command::{Command, Operation, Txn};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 
 use super::Store;
 
@@ -17,7 +16,6 @@ const VALUE_KEYS: u64 = 16;
 const RANGE_KEYS: u64 = 32;
 
 /// The keys that a command visits in all its branches, apart from those that it names.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct KeyCounts {
     pub compared: u64,

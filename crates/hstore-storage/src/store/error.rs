@@ -67,7 +67,6 @@ impl StoreFault {
     }
 
     /// Returns whether stored data is corrupt, missing or unreadable.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         match self {
             StoreFault::Engine(EngineFault::Io { source, .. }) => crate::scrub::is_damage(source),

@@ -163,7 +163,6 @@ impl Store {
 
     /// Like [`Store::tail`], but ends before a revision whose tombstones exceed a size. If that is
     /// `from`, the caller must read it with [`Store::revision_part`].
-    #[doc(hidden)]
     pub fn bounded_tail(
         &self,
         from: Revision,
@@ -213,7 +212,6 @@ impl Store {
     }
 
     /// Like [`Store::changes_from`], with the bound of [`Store::bounded_tail`].
-    #[doc(hidden)]
     pub fn bounded_changes(
         &self,
         keys: &[KeyRange],
@@ -253,7 +251,6 @@ impl Store {
 
     /// Returns whether few keys near `keys` have been written from revision `from` on, so that their
     /// changes are found in the index in any case.
-    #[doc(hidden)]
     pub fn is_search_cheap(&self, keys: &[KeyRange], from: Revision) -> bool {
         self.search_cost(keys, from, CHEAP_LEAVES_MAX + 1) <= CHEAP_LEAVES_MAX
     }
@@ -303,7 +300,6 @@ impl Store {
 
     /// Returns about `bytes_max` of the records of an applied revision, starting at `from`. The same
     /// arguments always give the same records.
-    #[doc(hidden)]
     pub fn revision_part(
         &self,
         from: Position,

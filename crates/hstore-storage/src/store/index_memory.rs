@@ -12,7 +12,6 @@ use crate::blocks::BlockInfo;
 const LEASE_BYTES: usize = 128;
 
 /// The memory that grows with the stored data: that of keys, revisions, blocks and leases.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct IndexUsage {
     pub bytes: usize,
@@ -29,7 +28,6 @@ pub struct IndexUsage {
 
 impl Store {
     /// Measures the index in constant time.
-    #[doc(hidden)]
     pub fn index_usage(&self) -> IndexUsage {
         let shared = self.read();
         let (index, blocks) = (

@@ -34,7 +34,6 @@ const OFFER: &str = "offer";
 const OFFER_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes imported records to the segments of a snapshot directory.
-#[doc(hidden)]
 pub struct InitialSegments {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -192,13 +191,11 @@ fn common_prefix<'a>(one: impl Iterator<Item = &'a SegmentInfo>, other: &[Segmen
 
 impl Store {
     /// Returns the encoded list of this member's initial segments, or no bytes.
-    #[doc(hidden)]
     pub fn segment_offer(&self) -> Bytes {
         Offer::of(self).read().unwrap_or_default()
     }
 
     /// Like [`Store::open_snapshot`], for the member that made `offer`. Only it can use the result.
-    #[doc(hidden)]
     pub fn open_snapshot_for(
         &self,
         path: &Path,

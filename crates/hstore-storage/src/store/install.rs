@@ -30,7 +30,6 @@ use crate::snapshot::{
 };
 
 /// A verified snapshot whose records are in the store's segment directory.
-#[non_exhaustive]
 pub struct UnpackedSnapshot {
     pub(super) checkpoint: Checkpoint,
     pub(super) state: AppliedState,
@@ -157,7 +156,6 @@ impl Unpacker {
 
 /// Unpacks a peer's snapshot as it arrives. It must be dropped after an error. Compaction removes
 /// the segments of a snapshot that is not installed.
-#[non_exhaustive]
 pub struct SnapshotReceiver {
     decoder: StreamDecoder,
     assembler: PartAssembler,

@@ -26,7 +26,6 @@ type Listed<T> = Option<Result<T, AuthRefusal>>;
 type LeaseWithKeys = (LeaseState, Vec<Bytes>);
 
 /// A lease whose keys are about to be deleted.
-#[doc(hidden)]
 pub struct LeaseEnd<'a> {
     pub lease: i64,
     pub revision: Revision,
@@ -55,7 +54,6 @@ impl Store {
     }
 
     /// Like [`Store::lease_for`] with the keys, which must fit in `budget`.
-    #[doc(hidden)]
     pub fn lease_within(
         &self,
         principal: &Principal,
@@ -137,7 +135,6 @@ impl Store {
     }
 
     /// Like [`Store::leases_for`], but the result must fit in `budget`.
-    #[doc(hidden)]
     pub fn leases_within(
         &self,
         principal: &Principal,
@@ -176,7 +173,6 @@ impl Store {
     }
 
     /// Sets the function that `apply` calls for each lease that ends. It must not block.
-    #[doc(hidden)]
     pub fn observe_lease_ends(
         &self,
         observer: impl Fn(&Store, &LeaseEnd<'_>) + Send + Sync + 'static,
@@ -185,7 +181,6 @@ impl Store {
     }
 
     /// Returns the number of keys of `lease` that start with `prefix`, and the first `limit` of them.
-    #[doc(hidden)]
     pub fn lease_keys_under(&self, lease: i64, prefix: &[u8], limit: usize) -> (usize, Vec<Bytes>) {
         let index = &self.read().index;
         let count = index.count_attached(lease, prefix) as usize;

@@ -104,43 +104,32 @@ use compaction::Compactor;
 use block_directory::BlockDirectory;
 use marker::{CleanShutdown, Marker};
 
-#[doc(hidden)]
 pub use self::stamps::{Selection, TimeRefusal};
-pub use crate::deprecated::in_store::*;
 pub use crate::slab::detach;
-#[doc(hidden)]
 pub use changes::ChangeList;
 pub use checkpoint::resolve_manifest;
 pub use compaction::{DamagedSegment, RecordRange};
-#[doc(hidden)]
 pub use cost::KeyCounts;
 pub use error::{StoreError, StoreFault};
 pub use hash::{HashWalk, KeyHash};
 pub use history::{HistoryChunk, HistoryRead};
-#[doc(hidden)]
 pub use index_memory::IndexUsage;
-#[doc(hidden)]
 pub use initial_segments::InitialSegments;
 pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect, restore_snapshot};
 pub use install::{SnapshotReceiver, UnpackedSnapshot};
-#[doc(hidden)]
 pub use leases::LeaseEnd;
 pub use page::{Page, PageRequest};
-#[doc(hidden)]
 pub use read::ValueUse;
 pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
-#[doc(hidden)]
 pub use retention::RetainedValues;
 pub use salvage::salvage_manifest;
-#[doc(hidden)]
 pub use salvage::{salvage_records_after, salvage_segments};
 pub use secrets::remove_secrets;
 pub use types::{
     ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
     StoreSetup, StoreStats,
 };
-#[doc(hidden)]
 pub use types::{SEGMENT_BYTES, StoreConfig};
 
 /// The `expect` message for locks.
@@ -319,7 +308,6 @@ impl Store {
     }
 
     /// Returns the members' URLs and the cluster's predecessors.
-    #[doc(hidden)]
     pub fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.read().topology)
     }
@@ -346,7 +334,6 @@ impl Store {
     }
 
     /// Returns the memory of the smallest voter in bytes, or 0 if it is unknown.
-    #[doc(hidden)]
     pub fn least_memory(&self) -> u64 {
         self.read().least_memory
     }

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use hstore_core::codec::Batch;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::{LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::record::Meta;
 use hstore_core::stamp::WallTime;
 
@@ -52,7 +52,6 @@ impl Store {
     }
 
     /// Like [`Store::apply_until`], with the batch's [`Batch::times`].
-    #[doc(hidden)]
     pub fn apply_stamped_until(
         &self,
         id: LogId,
@@ -71,7 +70,7 @@ impl Store {
         };
         let flow = self.record_failure(applied)?;
         // Publishes the state machine's changes.
-        self.apply_entry(id, ApplyItem::Blank)?;
+        self.apply(id, ApplyItem::Blank)?;
         Ok(flow)
     }
 
@@ -120,7 +119,7 @@ impl Store {
             let mut shared = self.write();
             (shared.applied, shared.flushed) = (None, None);
         }
-        self.apply_entry(
+        self.apply(
             cluster.last,
             ApplyItem::Membership(cluster.membership.clone()),
         )?;
@@ -157,7 +156,7 @@ fn apply_proposals<V: View>(
         };
         if revisions > last.0 - machine.revision().0 {
             let mut trial = machine.clone();
-            trial.apply_proposal(&mut Discard(view), index, &bytes)?;
+            trial.apply(&mut Discard(view), index, &bytes)?;
             if trial.revision() > last {
                 if let Some(expiry) = proposal {
                     expire_until(machine, view, index, &expiry, last)?;
@@ -165,7 +164,7 @@ fn apply_proposals<V: View>(
                 return Ok(ControlFlow::Break(()));
             }
         }
-        machine.apply_proposal(view, index, &bytes)?;
+        machine.apply(view, index, &bytes)?;
     }
     Ok(ControlFlow::Continue(()))
 }
@@ -186,7 +185,7 @@ fn expire_until<V: View>(
             break;
         }
         let revoke = Proposal::new(expiry.principal.clone(), Command::RevokeLease { lease });
-        machine.apply_proposal(view, index, &revoke.encode())?;
+        machine.apply(view, index, &revoke.encode())?;
     }
     Ok(())
 }

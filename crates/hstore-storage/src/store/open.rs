@@ -56,7 +56,6 @@ impl Store {
     }
 
     /// Like [`Store::open`], with every parameter.
-    #[doc(hidden)]
     pub fn open_with(setup: StoreConfig) -> Result<(Store, OpenOutcome), StoreError> {
         let (segments, manifest) = checkpoint::open_segments(&setup)?;
         // The next checkpoint must supersede the manifest, so the store must not start behind it.
@@ -95,7 +94,6 @@ impl Store {
     }
 
     /// Returns the last applied entry if the store was closed cleanly. It changes no file.
-    #[doc(hidden)]
     pub fn closed_at(setup: &StoreConfig) -> Result<Option<LogId>, StoreFault> {
         let Ok(Some(number)) = setup.engines.current() else {
             return Ok(None);
@@ -105,7 +103,6 @@ impl Store {
     }
 
     /// Returns the cluster to which the current engine belongs. It changes no file.
-    #[doc(hidden)]
     pub fn cluster_of(engines: &dyn EngineSource) -> Option<ClusterId> {
         let bytes = engines.marker(engines.current().ok()??).ok()??;
         Some(Marker::decode(&bytes).ok()?.cluster_id)
@@ -114,7 +111,6 @@ impl Store {
     /// Writes a snapshot of the existing engine, whatever the log contains. Returns `None` if the
     /// engine cannot be trusted, is behind the newest manifest, or its membership is not accepted. It
     /// removes no segment.
-    #[doc(hidden)]
     pub fn checkpoint_engine(
         setup: StoreConfig,
         accepts: impl FnOnce(&Membership) -> bool,

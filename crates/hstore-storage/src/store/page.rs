@@ -25,7 +25,7 @@ const RESTARTS_MAX: u32 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageRequest {
     /// The caller, which needs read permission for all of `keys`.
-    pub author: Principal,
+    pub principal: Principal,
     /// The range to read, in key order.
     pub keys: KeyRange,
     /// The revision to read at, or 0 for the current one.
@@ -62,7 +62,7 @@ impl Store {
         loop {
             let (before, auth) = self.bounds_and_auth();
             let current = before.revision;
-            if let Err(refusal) = auth.check_read(&request.author, &request.keys) {
+            if let Err(refusal) = auth.check_read(&request.principal, &request.keys) {
                 return Ok((current, Err(refusal.into())));
             }
             let gaps = self.revision_gaps();

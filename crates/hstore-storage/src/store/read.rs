@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::command::Txn;
-use hstore_core::reply::Outcome;
+use hstore_core::outcome::Outcome;
 use hstore_core::revision_gaps::RevisionGaps;
 
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
@@ -41,7 +41,6 @@ pub trait ResponseBudget {
     fn clear(&self);
 
     /// Like `take`, for the value of record `index` of a range.
-    #[doc(hidden)]
     fn take_value(&self, _index: usize, bytes: usize) -> ValueUse {
         if self.take(bytes) {
             ValueUse::Kept
@@ -52,7 +51,6 @@ pub trait ResponseBudget {
 }
 
 /// What a response does with a value.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueUse {
     Kept,
@@ -206,7 +204,6 @@ impl Store {
 
     /// Runs a read-only transaction; see [`machine::read_txn`]. Returns `None` if the reply exceeds
     /// `budget`.
-    #[doc(hidden)]
     pub fn txn_within(
         &self,
         principal: &Principal,

@@ -21,7 +21,6 @@ use crate::engine::{Extent, IoMode};
 use crate::segment::SegmentFile;
 
 /// Values that stay readable for as long as this exists.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct RetainedValues {
     /// In ascending order.
@@ -45,7 +44,6 @@ impl RetainedValues {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Retains values that were current at `revision`. Returns `None` if compaction may already have
     /// removed some.

@@ -41,7 +41,6 @@ pub fn salvage_manifest(
 /// Like [`salvage_manifest`], but passes the emptied records to `on_lost` in order, and leaves out
 /// those that no outline names. Returns the snapshot, ready to finish, and the revisions that
 /// records may be missing from.
-#[doc(hidden)]
 pub fn salvage_segments(
     disk: Arc<dyn Disk>,
     manifest: &Path,
@@ -72,7 +71,6 @@ pub fn salvage_segments(
 
 /// Visits the intact records after a revision in order, from all segments of the directory
 /// `snapshots`. Segments hold only committed records, even if no manifest lists them yet.
-#[doc(hidden)]
 pub fn salvage_records_after(
     disk: &dyn Disk,
     snapshots: &Path,

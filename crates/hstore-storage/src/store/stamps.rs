@@ -87,7 +87,6 @@ impl<'s> StampReader<'s> {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     pub fn stamp_clock(&self) -> Option<StampClock> {
         self.read().stamp_clock

@@ -18,11 +18,9 @@ use crate::engine::EngineSource;
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 
 /// The default size at which a segment is sealed.
-#[doc(hidden)]
 pub const SEGMENT_BYTES: u64 = 32 << 20;
 
 /// The parameters for opening a store: those of [`StoreSetup`], which cannot grow, and later ones.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct StoreConfig {
     pub cache_bytes: u64,

@@ -17,7 +17,6 @@ const FILE: &str = "watermark";
 const VERSION: u8 = 1;
 const FILE_BYTES: u64 = 13;
 
-#[doc(hidden)]
 impl Store {
     /// Makes each flush raise the watermark. `synced` returns the last durable entry of the log.
     #[must_use]

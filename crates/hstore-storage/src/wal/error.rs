@@ -86,7 +86,6 @@ impl WalError {
     }
 
     /// Returns the name of the damaged or missing file and the offset in it, if that is the error.
-    #[doc(hidden)]
     pub fn damage(&self) -> Option<(String, u64)> {
         match *self {
             WalError::Corrupt { segment, offset } => Some((segment_name(segment), offset)),

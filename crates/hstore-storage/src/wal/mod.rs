@@ -43,7 +43,6 @@ mod writer;
 use bytes::Bytes;
 use hstore_core::id::LogId;
 
-#[doc(hidden)]
 pub use self::salvage::Salvage;
 pub use self::{
     error::WalError,

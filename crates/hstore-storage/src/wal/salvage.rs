@@ -36,7 +36,6 @@ const STAGING_DIR: &str = "rewrite";
 const READ_BYTES: usize = 1 << 20;
 
 /// The intact contents of a WAL.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Salvage {
     dir: PathBuf,

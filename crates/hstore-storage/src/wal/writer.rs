@@ -113,7 +113,6 @@ impl Wal {
 
     /// Records the vote and the last log ID again, so that they outlast damage to any earlier
     /// record; durable after `sync`.
-    #[doc(hidden)]
     pub fn repeat_state(&mut self) -> Result<(), WalError> {
         let Some(vote) = self.vote.clone() else {
             return Ok(());
@@ -186,7 +185,6 @@ impl Wal {
 
     /// Starts a segment in a new file, and keeps all earlier files from being recycled, so that
     /// their bytes are gone once they are purged. Returns those that can already be removed.
-    #[doc(hidden)]
     pub fn start_clean_segment(&mut self) -> Result<PurgedSegments, WalError> {
         let obsolete = self.shrink()?;
         self.start_segment()?;

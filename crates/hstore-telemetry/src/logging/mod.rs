@@ -54,13 +54,11 @@ pub fn start_like_etcd(configured: &str, file: Option<LogFile>) {
 
 /// Like [`start`], or [`start_like_etcd`] without a `format`, but no event waits for the
 /// destination. The process must call [`sink::flush`] before it ends.
-#[doc(hidden)]
 pub fn start_queued(configured: &str, format: Option<LogFormat>, file: Option<LogFile>) {
     start_as(configured, format, file, queued_writer);
 }
 
 /// Returns the number of lines that the queued log has dropped.
-#[doc(hidden)]
 pub fn dropped_lines() -> u64 {
     SINK.get().map_or(0, |sink| sink.dropped())
 }

@@ -14,7 +14,6 @@ mod export;
 #[cfg(test)]
 mod tests;
 // Public for the mock collectors in other crates' tests.
-#[doc(hidden)]
 pub mod wire;
 
 use std::sync::{Arc, OnceLock};

@@ -47,7 +47,6 @@ pub struct Change {
 
 /// The value that a change returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Query {
     /// The value after the change.
     NewValue,
@@ -59,7 +58,6 @@ pub enum Query {
 
 /// The outcome of a change as observed by its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// The function wrote a revision.
     Written {

@@ -11,7 +11,6 @@ pub type Effect = Result<Option<Bytes>, &'static str>;
 
 /// A function that a change applies to a key.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Function {
     /// Adds `delta` to a decimal counter, unless the sum is outside the inclusive bounds.
     Increment {

@@ -39,7 +39,6 @@ mod watch_violations;
 mod watches;
 mod world;
 
-pub use crate::deprecated::in_generate::*;
 pub use kv_violations::Planted;
 pub use locks::PlantedLock;
 pub use permissions::PlantedRight;

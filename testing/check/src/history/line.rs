@@ -357,8 +357,13 @@ impl ReplyLine {
             | Reply::Lease(_)
             | Reply::Node(_)
             | Reply::Settings(_)
+            | Reply::Change(_)
+            | Reply::DeferredRange(_)
+            | Reply::Function { .. }
+            | Reply::Renewals
+            | Reply::Trust { .. }
             // The result was omitted from the response, so it cannot be recorded.
-            | Reply::Untold => return None,
+            | Reply::TooLarge => return None,
             Reply::Put { previous } => ReplyLine::Put {
                 previous: previous.to_line(),
             },

@@ -29,7 +29,6 @@ use hstore_core::key::KeyRange;
 use hstore_core::outcome::Reply;
 use hstore_core::range::Range;
 
-pub use crate::deprecated::in_history::*;
 pub use read::{BadLine, LINE_BYTES_MAX, ReadError};
 pub use watch::{Event, Stream, Watch, WatchMessage, WatchSpec};
 

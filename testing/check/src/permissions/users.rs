@@ -276,6 +276,8 @@ fn requirements(command: &Command) -> Vec<Requirement> {
             // Both branches count, regardless of which one will run.
             visit_txn(txn, &mut |part| require(part, &mut required));
         }
+        // The model covers the commands of cluster version 1.
+        _ => required.push(Requirement::Unknown),
     }
     required
 }

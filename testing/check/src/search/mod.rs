@@ -22,7 +22,6 @@ mod project;
 
 use bytes::Bytes;
 
-pub use crate::deprecated::in_search::*;
 use crate::display;
 use crate::history::{History, OperationId};
 use crate::violation::{Kind, Violations};

@@ -17,7 +17,6 @@ mod reliable;
 mod timeline;
 mod view;
 
-pub use crate::deprecated::in_watch::*;
 use crate::history::History;
 use crate::violation::Violations;
 use timeline::Timeline;

@@ -75,29 +75,16 @@ fn matches_txn(txn: &Txn, reply: &Reply) -> bool {
 /// Returns whether the reply reports that a record was written.
 pub(crate) fn wrote(reply: &Reply) -> bool {
     match reply {
-        Reply::Alarms(_)
-        | Reply::Auth
-        | Reply::Compact
-        | Reply::Lease(_)
-        | Reply::Node(_)
-        | Reply::Range(_)
-        | Reply::Settings(_)
-        | Reply::Untold => false,
         Reply::Delete { deleted, .. } => *deleted > 0,
         Reply::Put { .. } => true,
         Reply::Txn { replies, .. } => replies.iter().any(wrote),
+        // No `Call` produces another reply with records or a write.
+        _ => false,
     }
 }
 
 pub(crate) fn visit_records<'r>(reply: &'r Reply, visit: &mut impl FnMut(&'r Record)) {
     match reply {
-        Reply::Alarms(_)
-        | Reply::Auth
-        | Reply::Compact
-        | Reply::Lease(_)
-        | Reply::Node(_)
-        | Reply::Settings(_)
-        | Reply::Untold => {}
         Reply::Delete { previous, .. } => previous.iter().for_each(visit),
         Reply::Put { previous } => previous.iter().for_each(visit),
         Reply::Range(result) => result.records.iter().for_each(visit),
@@ -106,6 +93,8 @@ pub(crate) fn visit_records<'r>(reply: &'r Reply, visit: &mut impl FnMut(&'r Rec
                 visit_records(reply, visit);
             }
         }
+        // No `Call` produces another reply with records or a write.
+        _ => {}
     }
 }
 

@@ -26,7 +26,6 @@ mod unlogged;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Reply;
 
-pub use crate::deprecated::in_witness::*;
 use crate::history::{Call, History, Operation, OperationId, Outcome};
 use crate::violation::{Kind, Violations};
 use replay::Replay;

@@ -34,7 +34,7 @@ impl MachineHarness {
         self.index += 1;
         let proposal = Proposal {
             request: None,
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             command,
         };
         let index = LogIndex(self.index);

@@ -219,7 +219,7 @@ impl Host {
             http_idle_timeout: Some(Duration::from_secs(30)),
             ..ApiConfig::default()
         };
-        let api = Api::with_config(context, config, CONNECTIONS_MAX);
+        let api = Api::new(context, config, CONNECTIONS_MAX);
         tokio::spawn(api.serve_clients(clients, Port::Client, closed));
         tokio::spawn(api.run_background());
         self.state().node = Some(node.clone());

@@ -252,10 +252,10 @@ async fn write_and_read(world: &World, follower: &Node, number: u32) -> Checked<
 
 async fn put(node: &Node, key: Bytes, bytes: usize, deadline: Instant) -> bool {
     let command = Command::Put(kv::put(key, Bytes::from(vec![b'v'; bytes])));
-    let written = node.propose(
+    let written = node.submit(
         Proposal {
             request: None,
-            author: Principal::Node,
+            principal: Principal::Node,
             command,
         },
         deadline,

@@ -95,10 +95,10 @@ impl Drill<'_> {
         let put = Command::Put(kv::put(key.clone(), value.clone()));
         let leader = self.node(self.world.wait_leader().await);
         let written = leader
-            .propose(
+            .submit(
                 Proposal {
                     request: None,
-                    author: Principal::Node,
+                    principal: Principal::Node,
                     command: put,
                 },
                 soon(),

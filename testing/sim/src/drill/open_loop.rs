@@ -61,7 +61,7 @@ impl Client {
         // Requests that outlast their time limit form the backlog that a real client would cause.
         let deadline = Instant::now() + 2 * LATENCY_MAX;
         if let Some(bytes) = self.value_bytes {
-            let written = node.propose(put(key, &"v".repeat(bytes), None), deadline);
+            let written = node.submit(put(key, &"v".repeat(bytes), None), deadline);
             return written.await.is_ok_and(|(_header, it)| it.result.is_ok());
         }
         let range = hstore_core::range::Range::new(KeyRange::One(key.to_owned().into()));

@@ -21,7 +21,6 @@ mod vote;
 pub(crate) use self::no_rollback::ServedRevisions;
 pub use self::sample::{ClusterSample, DiskSample, DurableLog, LogCache, NodeSample};
 use crate::coverage::Count;
-pub use crate::deprecated::in_invariants::*;
 
 /// A property checked against successive samples of the cluster.
 trait SampleInvariant: Send {

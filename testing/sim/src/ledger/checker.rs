@@ -192,7 +192,7 @@ impl Findings {
         let mut principals: BTreeMap<(u64, u64), Vec<&Principal>> = BTreeMap::new();
         for proposal in &records.asked {
             let id = (proposal.request.client, proposal.request.sequence);
-            principals.entry(id).or_default().push(&proposal.author);
+            principals.entry(id).or_default().push(&proposal.principal);
         }
         for ((client, sequence), principals) in principals {
             let Some(decision) = replay.decision(client, sequence) else {
@@ -214,11 +214,11 @@ impl Findings {
             return;
         };
         self.count(access.told);
-        let mut expected = states.map(|users| users.may_read(&access.author, &access.keys));
+        let mut expected = states.map(|users| users.may_read(&access.principal, &access.keys));
         if !expected.any(|expected| expected == access.told) {
             self.violation(format!(
                 "authorization: {} of {:?} by {:?} returned {:?} between {} and {}",
-                access.what, access.keys, access.author, access.told, access.from, access.upto
+                access.what, access.keys, access.principal, access.told, access.from, access.upto
             ));
         }
     }
@@ -237,11 +237,11 @@ impl Findings {
                 continue;
             };
             self.verdict.judged += 1;
-            if !states.any(|users| users.may_read(&delivery.author, &delivery.keys).is_ok()) {
+            if !states.any(|users| users.may_read(&delivery.principal, &delivery.keys).is_ok()) {
                 self.violation(format!(
                     "watch_authorization: {:?} received the write at {index} but had no \
                      permission to read {:?} from there to {}",
-                    delivery.author, delivery.keys, delivery.upto
+                    delivery.principal, delivery.keys, delivery.upto
                 ));
             }
         }
@@ -321,7 +321,7 @@ mod tests {
     fn put(sequence: u64) -> Proposal {
         Proposal {
             request: Some(request(sequence)),
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             command: Command::Put(kv::put("a", format!("v{sequence}"))),
         }
     }
@@ -329,7 +329,7 @@ mod tests {
     fn by_node(command: Command) -> Proposal {
         Proposal {
             request: None,
-            author: Principal::Node,
+            principal: Principal::Node,
             command,
         }
     }
@@ -364,7 +364,7 @@ mod tests {
     fn proposal_records(result: &[(u64, AuthResult)]) -> LedgerRecords {
         let proposal = result.iter().map(|(sequence, result)| ProposalRecord {
             request: request(*sequence),
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             told: Some(*result),
         });
         LedgerRecords {
@@ -433,7 +433,7 @@ mod tests {
             assert!(violations.len() == 1 && violations[0].starts_with("no_rejected_write"));
         }
         let mut other = proposal_records(&[(1, Ok(()))]);
-        other.asked[0].author = Principal::Node;
+        other.asked[0].principal = Principal::Node;
         let violations = find_violations(&other, &[]);
         assert!(violations.len() == 1 && violations[0].starts_with("principal_attribution"));
     }
@@ -442,7 +442,7 @@ mod tests {
     fn access_result_must_match_some_index_in_range() {
         let access = |from, upto, result| AccessRecord {
             what: "a read",
-            author: Principal::Nobody,
+            principal: Principal::Nobody,
             keys: KeyRange::all(),
             from: LogIndex(from),
             upto: LogIndex(upto),
@@ -482,7 +482,7 @@ mod tests {
             let mut records = proposal_records(&[(1, Ok(())), (5, Ok(()))]);
             records.looked.push(AccessRecord {
                 what: "a read",
-                author: Principal::Nobody,
+                principal: Principal::Nobody,
                 keys: KeyRange::all(),
                 from: LogIndex(3),
                 upto: LogIndex(4),
@@ -499,7 +499,7 @@ mod tests {
     fn detects_events_delivered_after_permission_loss() {
         let delivery = |created, upto, value: &'static str| LedgerRecords {
             heard: vec![WatchRecord {
-                author: Principal::Nobody,
+                principal: Principal::Nobody,
                 keys: KeyRange::all(),
                 made: LogIndex(created),
                 upto: LogIndex(upto),

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hstore_core::command::Proposal;
 use hstore_core::id::LogIndex;
-use hstore_node::proposals_of;
+use hstore_core::version::ClusterVersion;
+use hstore_node::encoded_proposals;
 
 use crate::invariants::ClusterSample;
 
@@ -43,10 +44,7 @@ impl CommittedLog {
         let payload = |proposals: Vec<Proposal>| {
             let batch = hstore_core::codec::Batch {
                 time: hstore_core::id::LeaseTime(0),
-                proposals: proposals
-                    .iter()
-                    .map(hstore_core::codec::encode_proposal)
-                    .collect(),
+                proposals: proposals.iter().map(Proposal::encode).collect(),
             };
             // Version and kind (docs/formats.md).
             let mut bytes = vec![1, 1];
@@ -69,6 +67,13 @@ impl CommittedLog {
             .take_while(move |((index, _), expected)| first <= 1 && index.0 == *expected);
         contiguous.map(|((index, payload), _)| (*index, proposals_of(payload)))
     }
+}
+
+/// Decodes a payload. The ledger models the commands of cluster version 1; any other yields `None`.
+fn proposals_of(payload: &Bytes) -> Vec<Option<Proposal>> {
+    let is_modeled = |it: &Proposal| it.command.since() == ClusterVersion::INITIAL;
+    let decode = |bytes| Proposal::decode(bytes).ok().filter(is_modeled);
+    encoded_proposals(payload).into_iter().map(decode).collect()
 }
 
 #[cfg(test)]

@@ -28,7 +28,6 @@ pub use self::checker::{Verdict, check};
 pub use self::committed_log::CommittedLog;
 pub use self::settings::{ChangeRecord, ChangeResult, SettingsRead};
 
-pub use crate::deprecated::in_ledger::*;
 pub use hstore_check::permissions::AuthResult;
 
 /// A request proposed to the log.
@@ -37,7 +36,7 @@ pub struct ProposalRecord {
     /// The request ID.
     pub request: RequestId,
     /// The principal that sent the request.
-    pub author: Principal,
+    pub principal: Principal,
     /// The result, if a response arrived.
     pub told: Option<AuthResult>,
 }
@@ -48,7 +47,7 @@ pub struct AccessRecord {
     /// A description of the operation, for violation messages.
     pub what: &'static str,
     /// The principal that sent the request.
-    pub author: Principal,
+    pub principal: Principal,
     /// The keys that required read permission.
     pub keys: KeyRange,
     /// The first index at which it may have been decided.
@@ -63,7 +62,7 @@ pub struct AccessRecord {
 #[derive(Clone, Debug)]
 pub struct WatchRecord {
     /// The principal that created the watch.
-    pub author: Principal,
+    pub principal: Principal,
     /// The watched keys.
     pub keys: KeyRange,
     /// The node's applied index when the watch was created. Older events are historical.
@@ -106,7 +105,7 @@ impl Ledger {
         let mut records = self.records();
         records.asked.push(ProposalRecord {
             request,
-            author: principal,
+            principal,
             told: None,
         });
         records.asked.len() - 1

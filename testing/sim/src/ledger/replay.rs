@@ -94,7 +94,7 @@ impl Replay {
     ) {
         let Proposal {
             request,
-            author: principal,
+            principal,
             command,
         } = proposal;
         let request_id = request.map(|request| (request.client, request.sequence));

@@ -191,7 +191,7 @@ mod tests {
     fn committed_log() -> CommittedLog {
         let proposal = |command| Proposal {
             request: None,
-            author: Principal::Node,
+            principal: Principal::Node,
             command: Command::ChangeSettings(command),
         };
         let changes = [(None, 1), (Some(0), 2), (Some(1), 3), (None, 4), (None, 4)];

@@ -29,7 +29,6 @@ pub use self::kind::{Family, Kind};
 pub use self::members::MEMBERS_MAX;
 pub use self::schedule::{FaultEvent, ScheduleSpec, Target, from_text, to_text};
 pub use self::tally::Tally;
-pub use crate::deprecated::in_nemesis::*;
 use crate::operator::Operator;
 use crate::workload::Clients;
 use crate::world::World;

@@ -18,7 +18,6 @@ pub(super) struct Degradation {
     has_large_handshakes: bool,
 }
 
-#[doc(hidden)]
 impl Net {
     /// Adds a random delay to every frame, until [`Net::heal`].
     pub fn add_delay_tail(&self, tail: Tail) {

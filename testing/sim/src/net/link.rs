@@ -16,7 +16,6 @@ const PACKET_BYTES: usize = 1500;
 const BURST_PACKETS: usize = 4;
 
 /// The properties of a link, in both directions.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct LinkSpec {
     /// The bandwidth.
@@ -44,7 +43,6 @@ pub(super) struct Link {
     inbound_bytes: u64,
 }
 
-#[doc(hidden)]
 impl Net {
     /// Puts a host behind a link, until [`Net::heal`] or the next call.
     pub fn set_link(&self, address: &str, spec: LinkSpec) {

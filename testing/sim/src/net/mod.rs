@@ -27,7 +27,6 @@ use tokio::time::sleep;
 
 use self::degraded::Degradation;
 use self::link::Link;
-#[doc(hidden)]
 pub use self::link::LinkSpec;
 use self::rng::LinkRngs;
 pub use self::rule::Rule;
@@ -232,7 +231,6 @@ impl Net {
     }
 
     /// Adds latency to one direction of one link.
-    #[doc(hidden)]
     pub fn set_latency(&self, from: String, to: String, latency: Duration) {
         self.state()
             .latencies

@@ -63,11 +63,11 @@ impl AuthAdmin {
         let description = format!("{command:?}");
         let proposal = Proposal {
             request: Some(request),
-            author: principal,
+            principal,
             command: Command::Auth(command),
         };
         let proposed = node
-            .propose(proposal, Instant::now() + REQUEST_TIMEOUT)
+            .submit(proposal, Instant::now() + REQUEST_TIMEOUT)
             .await;
         let result = match &proposed {
             Ok((_header, outcome)) => {

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use hstore_check::history::{Call, ClientId, Consistency};
 use hstore_core::auth::Principal;
-use hstore_core::command::RequestId;
+use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::{Outcome, Refusal, Reply};
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::RangeResult;
 use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
@@ -396,7 +395,6 @@ impl Client {
         });
         let proposal = Proposal::new(principal, command).with_request(request);
         let proposed = node.submit(proposal, deadline).await;
-        let proposed = proposed.map(|(header, outcome)| (header, Outcome::from(outcome)));
         if let (Some((ledger, index)), Ok((_header, outcome))) = (record, &proposed) {
             let status = outcome.result.as_ref().map(drop);
             ledger.finish_proposal(index, status.map_err(Refusal::code));
@@ -453,7 +451,7 @@ impl Client {
         };
         ledger.records().looked.push(AccessRecord {
             what: "a read",
-            author: principal,
+            principal,
             keys,
             from,
             upto: applied(node),

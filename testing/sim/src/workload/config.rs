@@ -209,11 +209,11 @@ impl ConfigClient {
             let record = ledger.begin_change(command.clone(), Some(request), is_unique);
             let proposal = Proposal {
                 request: Some(request),
-                author: principal.clone(),
+                principal: principal.clone(),
                 command: Command::ChangeSettings(command.clone()),
             };
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            let proposed = timeout_at(deadline + MARGIN, target.propose(proposal, deadline)).await;
+            let proposed = timeout_at(deadline + MARGIN, target.submit(proposal, deadline)).await;
             let result = match proposed {
                 Ok(Ok((_header, outcome))) => {
                     let result = outcome.result.as_ref().map(drop);

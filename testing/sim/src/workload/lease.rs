@@ -55,21 +55,21 @@ impl Proposer {
             return None;
         };
         let (generation, deadline) = (world.generation(host), Instant::now() + REQUEST_TIMEOUT);
-        let author = self.clients.unrestricted_principal();
+        let principal = self.clients.unrestricted_principal();
         let kind = match command {
             Command::GrantLease(_) => Served::LeaseGrant,
             Command::RenewLease { .. } => Served::Renewal,
             _ => Served::Write,
         };
         let response = if let Command::RenewLease { lease } = command {
-            node.renew_lease(&author, lease, deadline).await
+            node.renew_lease(&principal, lease, deadline).await
         } else {
             let proposal = Proposal {
                 request: None,
-                author,
+                principal,
                 command,
             };
-            node.propose(proposal, deadline).await
+            node.submit(proposal, deadline).await
         };
         world.wait_unpaused(host).await;
         // The response of a terminated process is lost.

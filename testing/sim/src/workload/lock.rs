@@ -60,7 +60,7 @@ impl LockClient for Proposer {
 
 pub(super) fn request(name: &'static [u8], lease: i64) -> Claim {
     Claim {
-        author: Principal::Nobody,
+        principal: Principal::Nobody,
         name: name.into(),
         lease: ClaimLease::Named(lease),
         kind: ClaimKind::Lock,

@@ -126,10 +126,10 @@ async fn check_liveness(clients: &Clients) -> Result<()> {
 async fn propose(node: &Node, command: Command) -> Result<()> {
     let proposal = Proposal {
         request: None,
-        author: Principal::Nobody,
+        principal: Principal::Nobody,
         command,
     };
     let deadline = Instant::now() + REQUEST_TIMEOUT;
-    node.propose(proposal, deadline).await?.1.result?;
+    node.submit(proposal, deadline).await?.1.result?;
     Ok(())
 }

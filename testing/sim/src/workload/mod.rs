@@ -47,7 +47,6 @@ use self::mix::{key, put, randomize_padding};
 use self::renewal::CheckedRenewals;
 pub use self::watcher::WatchMix;
 use self::watcher::Watcher;
-pub use crate::deprecated::in_workload::*;
 use crate::ledger::{Ledger, applied};
 use crate::operator::Operator;
 use crate::world::World;

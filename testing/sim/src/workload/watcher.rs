@@ -314,7 +314,7 @@ impl Watcher {
             }
             self.clients.recorder().open_stream(watch.id, watch.next);
             stream.create(WatchRequest {
-                author: watch.principal.clone(),
+                principal: watch.principal.clone(),
                 keys: watch.options.keys.clone(),
                 start: watch.next,
                 id: nth,
@@ -468,7 +468,7 @@ impl Watcher {
         if let (Some(ledger), Some(_)) = (self.clients.ledger(), &watch.login) {
             ledger.records().looked.push(AccessRecord {
                 what: "a watch",
-                author: watch.principal.clone(),
+                principal: watch.principal.clone(),
                 keys: watch.options.keys.clone(),
                 from,
                 upto,
@@ -491,7 +491,7 @@ impl Watcher {
                 .filter(|event| !event.record.meta.is_tombstone());
             let values = written.map(|event| event.record.value.clone());
             ledger.records().heard.push(WatchRecord {
-                author: watch.principal.clone(),
+                principal: watch.principal.clone(),
                 keys: watch.options.keys.clone(),
                 made: watch.created_at,
                 upto: applied(node),

@@ -101,7 +101,6 @@ impl DiskLatency {
     }
 
     /// Adds a random delay to subsequent jobs, until the process exits.
-    #[doc(hidden)]
     pub fn add_tail(&self, tail: Tail) {
         self.conditions
             .send_modify(|current| current.tail = Some(tail));

@@ -34,13 +34,11 @@ use tokio::time::{Instant, sleep};
 pub use self::clock::SimClock;
 pub use self::disk_latency::{DiskLatency, JOB_MAX};
 use self::host::Host;
-#[doc(hidden)]
 pub use self::startup::Startup;
 pub use self::wait::{
     TIMEOUT, data_dir, put, read_all, soon, until, wait_stopped, within, write, write_by,
 };
 use crate::coverage::Count;
-pub use crate::deprecated::in_world::*;
 use crate::net::Net;
 use crate::trace::Trace;
 
@@ -127,7 +125,6 @@ impl World {
     }
 
     /// Lets all nodes started from now on replace a dead voter with a learner after `delay`.
-    #[doc(hidden)]
     pub fn replace_voters_after(&self, delay: Duration) {
         self.state().replace_voter_after = Some(delay);
     }
@@ -157,13 +154,11 @@ impl World {
     }
 
     /// Makes the host's node a replica from its next start.
-    #[doc(hidden)]
     pub fn make_replica(&self, index: usize) {
         self.state().hosts[index].is_replica = true;
     }
 
     /// From its next start, gives the host a quarter of the memory, and this budget for its index.
-    #[doc(hidden)]
     pub fn shrink_memory(&self, index: usize, index_bytes_max: usize) {
         self.state().hosts[index].index_bytes_max = Some(index_bytes_max);
     }
@@ -451,7 +446,6 @@ impl World {
         }
     }
 
-    #[doc(hidden)]
     pub async fn disable_follower_commit(&self) {
         let node = &self.running()[0];
         let set = node.set_option(

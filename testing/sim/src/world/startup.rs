@@ -22,7 +22,6 @@ const SCRUB_INTERVALS_S: [u64; 3] = [5, 10, 20];
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// The parameters of one process.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Startup {
     pub(super) options: NodeOptions,

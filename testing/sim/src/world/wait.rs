@@ -73,7 +73,7 @@ pub async fn read_all(node: &Node) -> BTreeMap<Bytes, Bytes> {
 pub fn put(key: &str, value: &str, request: Option<RequestId>) -> Proposal {
     Proposal {
         request,
-        author: Principal::Node,
+        principal: Principal::Node,
         command: Command::Put(kv::put(key.to_owned(), value.to_owned())),
     }
 }
@@ -90,7 +90,7 @@ pub async fn write_by(
     value: &str,
     deadline: Instant,
 ) -> Result<Revision, NodeError> {
-    let (_header, outcome) = node.propose(put(key, value, None), deadline).await?;
+    let (_header, outcome) = node.submit(put(key, value, None), deadline).await?;
     let Outcome { revision, result } = outcome;
     assert!(matches!(result, Ok(Reply::Put { .. })), "{result:?}");
     Ok(revision)

@@ -87,10 +87,10 @@ fn retry_through_another_node_is_applied_once() {
             answered_below: 1,
             born: LogIndex(nodes[0].status().applied.unwrap().index.0),
         };
-        let first = nodes[0].propose(put("k", "once", Some(request)), soon());
+        let first = nodes[0].submit(put("k", "once", Some(request)), soon());
         let (_header, first) = first.await.unwrap();
         write(&nodes[1], "k", "later").await.unwrap();
-        let again = nodes[2].propose(put("k", "once", Some(request)), soon());
+        let again = nodes[2].submit(put("k", "once", Some(request)), soon());
         let (_header, again) = again.await.unwrap();
         assert_eq!(again.result, first.result);
         let pairs = read_all(&nodes[0]).await;

@@ -21,7 +21,7 @@ async fn enqueue_as(
     within: Option<Duration>,
 ) -> PendingClaim {
     let claim = Claim {
-        author: principal,
+        principal,
         name: "l".into(),
         lease: ClaimLease::Named(lease),
         kind: ClaimKind::Lock,

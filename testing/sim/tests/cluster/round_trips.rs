@@ -39,12 +39,9 @@ fn reads_and_renewals_take_one_round_trip_on_every_node() {
             grant_lease(&nodes[0], 1, 600).await;
             for node in &nodes[..2] {
                 let read = tenths(async || node.caught_up(soon()).await.unwrap()).await;
-                let renewal = tenths(async || {
-                    node.keep_lease_alive(&Principal::Node, 1, soon())
-                        .await
-                        .unwrap()
-                })
-                .await;
+                let renewal =
+                    tenths(async || node.renew_lease(&Principal::Node, 1, soon()).await.unwrap())
+                        .await;
                 assert!(
                     [read, renewal].iter().all(|it| (10..=12).contains(it)),
                     "{voters}: {read}, {renewal}"

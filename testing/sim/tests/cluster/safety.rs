@@ -253,7 +253,7 @@ fn retried_request_is_applied_once_across_leader_crash() {
                             born,
                         };
                         let proposal = put(&format!("k{sequence}"), "v", Some(request));
-                        follower.propose(proposal, soon()).await
+                        follower.submit(proposal, soon()).await
                     })
                 })
                 .collect();

@@ -26,16 +26,16 @@ use hstore_workload::auth;
 pub(crate) use tokio::time::{Instant, sleep};
 
 pub(crate) async fn propose_as(
-    author: Principal,
+    principal: Principal,
     node: &Node,
     command: Command,
 ) -> Result<Reply, Refusal> {
     let proposal = Proposal {
         request: None,
-        author,
+        principal,
         command,
     };
-    node.propose(proposal, soon()).await.unwrap().1.result
+    node.submit(proposal, soon()).await.unwrap().1.result
 }
 
 pub(crate) async fn propose(node: &Node, command: Command) -> Result<Reply, Refusal> {

@@ -90,7 +90,6 @@ impl Forwarder {
     }
 
     /// Sets the ID that this member has in etcd's cluster, which its Status then reports.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_member_id(mut self, member_id: u64) -> Forwarder {
         self.member_id = Some(member_id);
@@ -98,7 +97,6 @@ impl Forwarder {
     }
 
     /// Sets etcd's users, and the counts of their requests that hstore will refuse.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_users(mut self, users: Arc<Auth>, refusals: FutureRefusals) -> Forwarder {
         (self.users, self.refusals) = (Some(users), refusals);

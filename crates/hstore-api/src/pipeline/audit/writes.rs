@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
-use hstore_core::command::{Operation, Txn};
+use hstore_core::command::{Command, Operation, Txn};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
-use hstore_core::reply::Reply;
+use hstore_core::outcome::Reply;
 use hstore_node::Node;
 use hstore_runtime::dynamic_settings::options::AUDIT_PREFIXES;
 use serde_json::{Map, Value, json};

@@ -195,7 +195,6 @@ impl PasswordHasher {
 }
 
 /// Hashes a password on the calling thread. `bcrypt_cost` selects bcrypt instead of Argon2id.
-#[doc(hidden)]
 pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> Option<PasswordHash> {
     let is_valid = password.len() <= super::login::PASSWORD_BYTES_MAX;
     is_valid.then(|| hash_in(password, bcrypt_cost, &mut Vec::new()))?

@@ -6,12 +6,11 @@ pub(crate) mod range_stream;
 
 use std::sync::Arc;
 
-use hstore_core::command::Txn;
+use hstore_core::command::{Command, Txn};
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
-use hstore_core::proposal::Command;
+use hstore_core::outcome::Reply;
 use hstore_core::range::Range;
-use hstore_core::reply::Reply;
 use hstore_node::{Consistency, Node, NodeError, ResponsePermit};
 use hstore_proto::convert::request;
 use hstore_proto::convert::response::{self, WrongReply};
@@ -164,7 +163,7 @@ impl KvService {
         let put =
             request::put(request, &self.limits).map_err(|error| status::refused_request(&error))?;
         let (header, reply) = self.propose(call, Command::Put(put)).await?;
-        response::for_put(header, reply).map_err(wrong_reply)
+        response::put(header, reply).map_err(wrong_reply)
     }
 
     pub(crate) async fn handle_delete_range(
@@ -175,7 +174,7 @@ impl KvService {
         let delete = request::delete(request, &self.limits)
             .map_err(|error| status::refused_request(&error))?;
         let (header, reply) = self.propose(call, Command::Delete(delete)).await?;
-        response::for_delete(header, reply).map_err(wrong_reply)
+        response::delete(header, reply).map_err(wrong_reply)
     }
 
     /// With a `permit`, a transaction that only reads is served like a range, without the log.
@@ -191,7 +190,7 @@ impl KvService {
             Some(permit) => Box::pin(self.read_txn(call, txn, permit)).await?,
             None => self.propose(call, Command::Txn(txn)).await?,
         };
-        response::for_txn(header, reply).map_err(wrong_reply)
+        response::txn(header, reply).map_err(wrong_reply)
     }
 }
 
@@ -254,7 +253,7 @@ implement!(
                 let result = self.node.reclaimed(compact.revision, deadline).await;
                 result.map_err(node_error)?;
             }
-            let response = response::for_compact(header, &reply).map_err(wrong_reply)?;
+            let response = response::compact(header, &reply).map_err(wrong_reply)?;
             Ok(Response::new(response))
         }
     }

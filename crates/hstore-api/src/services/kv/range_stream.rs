@@ -44,8 +44,7 @@ use crate::pipeline::audit::reads::{Read, ReadKeys};
 use crate::pipeline::call::{CallContext, RpcResult, connection};
 use crate::pipeline::meter::call_metrics::ReadsStore;
 use crate::pipeline::stream_guard::error_trailers;
-use crate::services::chunked;
-use crate::services::render;
+use crate::services::{chunked, render};
 
 /// The target chunk size. It is small because every stream buffers one chunk, and larger chunks are
 /// barely faster.
@@ -229,7 +228,7 @@ impl RangeReader {
         };
         let pinned = self.header.map(|(_, revision)| revision);
         let request = PageRequest {
-            author: self.principal.clone(),
+            principal: self.principal.clone(),
             keys: self.rest.clone(),
             revision: pinned.unwrap_or(self.range.revision),
             keys_max,

@@ -384,7 +384,7 @@ impl WatchSession {
             Ok(keys) => {
                 let range = [request.key.clone(), request.range_end.clone()];
                 let watch = NodeWatch {
-                    author: principal,
+                    principal,
                     keys,
                     start: Revision(request.start_revision),
                     id: request.watch_id,
@@ -407,7 +407,7 @@ impl WatchSession {
     fn admit(&mut self, watch: NodeWatch, charge: Charge, range: [Bytes; 2]) {
         let mut meter = Box::new(Meter::new(
             &self.connection.client,
-            watch.author.clone(),
+            watch.principal.clone(),
             None,
         ));
         meter.key = watch.keys.start().clone();
@@ -428,7 +428,7 @@ impl WatchSession {
         let is_denied = self
             .node
             .auth()
-            .check_read(&watch.author, &watch.keys)
+            .check_read(&watch.principal, &watch.keys)
             .is_err();
         if delay.is_zero() && !is_denied {
             self.watches.create(watch);

@@ -15,7 +15,7 @@ use super::{HttpReply, encode, get, read_until, send};
 use crate::testing::*;
 use crate::web::route::Route;
 use crate::web::router::TABLES;
-use crate::{Api, ApiOptions, serve_waiting};
+use crate::{Api, ApiConfig, serve_waiting};
 
 /// Sends an HTTP/1.0 request over TLS. `line` is the method and the path.
 pub(in crate::web) async fn https(
@@ -194,7 +194,7 @@ async fn forming_or_waiting_node_is_alive_but_not_ready() {
 async fn wildcard_allows_any_host_name_on_every_listener() {
     let (mut context, _lifecycle) = api_context_with(|_config| {}).await;
     context.allowed_hosts = vec!["*".to_owned()];
-    let api = Api::new(context, ApiOptions::default(), 8);
+    let api = Api::new(context, ApiConfig::default(), 8);
     for port in [Port::Client, Port::PlainClient] {
         let (listener, address) = bind().await;
         tokio::spawn(api.serve_clients(listener, port, CancellationToken::new()));

@@ -14,9 +14,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::auth::Principal;
-use hstore_core::command::Put;
+use hstore_core::command::{Command, Proposal, Put};
 use hstore_core::id::{ClusterId, Incarnation};
-use hstore_core::proposal::{Command, Proposal};
 use hstore_node::{
     ArchiveStatus, Duplex, Env, Hello, Identity, InlineExecutors, NodeConfig, PeerAddress,
     Transport, TransportError, WallClock,

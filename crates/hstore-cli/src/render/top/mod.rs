@@ -126,7 +126,7 @@ impl Renderer<'_> {
         let mut style = match nodes::health(cluster) {
             Health::Healthy { .. } if cluster.alarms.is_empty() => self.colored(Color::Green),
             Health::Healthy { .. } | Health::Degraded { .. } => self.colored(Color::Yellow),
-            _no_quorum => self.colored(Color::Red),
+            Health::NoQuorum { .. } => self.colored(Color::Red),
         };
         let mut first = format!("cluster {}: {health}", cluster.cluster_name);
         let age = self.now.saturating_sub(self.state.updated_at);

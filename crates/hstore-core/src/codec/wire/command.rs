@@ -24,7 +24,7 @@ pub(crate) struct Proposal {
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
     #[prost(message, optional, tag = "32")]
-    pub(crate) author: Option<Principal>,
+    pub(crate) principal: Option<Principal>,
     #[prost(message, optional, boxed, tag = "61")]
     pub(crate) options: Option<Box<WriteOptionsMessage>>,
 }

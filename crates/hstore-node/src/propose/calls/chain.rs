@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::change::ChangeReply;
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::outcome::{Outcome, Reply};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Call, Calls};

@@ -19,9 +19,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hstore_core::change::{ChangeReply, Function};
 use hstore_core::codec::is_function_call;
-use hstore_core::command::{Operation, Txn};
-use hstore_core::proposal::{Command, Proposal};
-use hstore_core::reply::{Outcome, Reply};
+use hstore_core::command::{Command, Operation, Proposal, Txn};
+use hstore_core::outcome::{Outcome, Reply};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -169,7 +168,7 @@ fn decode_call(pending: &PendingProposal) -> Option<Input> {
     Some(Input {
         request: proposal.request,
         options,
-        author: proposal.principal,
+        principal: proposal.principal,
         // Copy, because the key's task may outlive this request and its buffer.
         key: Bytes::copy_from_slice(&command.change.key),
         function: name,

@@ -12,11 +12,10 @@ use hstore_core::auth::Principal;
 use hstore_core::change::{
     ChangeFailure, Effect, EvaluatedCall, Evaluation, FailureKind, Guard, Query,
 };
-use hstore_core::command::RequestId;
+use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::functions::{Functions, StoredFunction};
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::write_options::WriteOptions;
 use hstore_storage::store::{Store, StoreFault};
@@ -49,7 +48,7 @@ const EFFECT_BYTES_MAX: usize = PROPOSAL_BYTES_BASE - 64 * 1024;
 pub(super) struct Input {
     pub(super) request: Option<RequestId>,
     pub(super) options: WriteOptions,
-    pub(super) author: Principal,
+    pub(super) principal: Principal,
     pub(super) key: Bytes,
     pub(super) function: String,
     pub(super) argument: Bytes,
@@ -183,8 +182,8 @@ impl Runner {
         let (mut proposals, mut bytes) = (Vec::new(), 0);
         for call in calls {
             let function = self.function(&call.function).filter(|_| {
-                auth.check_read(&call.author, &keys).is_ok()
-                    && auth.check_write(&call.author, &keys).is_ok()
+                auth.check_read(&call.principal, &keys).is_ok()
+                    && auth.check_write(&call.principal, &keys).is_ok()
             });
             let now = Instant::now();
             let is_full = bytes >= BATCH_BYTES_MAX || now >= started_at + TIME_SLICE;
@@ -279,7 +278,7 @@ impl Input {
             function: self.function.clone(),
             evaluation,
         }));
-        let proposal = Proposal::new(self.author.clone(), command.with_options(self.options));
+        let proposal = Proposal::new(self.principal.clone(), command.with_options(self.options));
         proposal.with_request(self.request).encode()
     }
 }

@@ -109,9 +109,9 @@ fn state_machine_refusals_match_etcd() {
         (Refusal::LeaseNotFound, "lease_not_found"),
         (Refusal::SessionFull, "overloaded"),
     ] {
-        check_etcd(status::refused_command(&refusal), code);
+        check_etcd(status::refused(&refusal), code);
     }
-    let expired = status::refused_command(&Refusal::SessionExpired);
+    let expired = status::refused(&Refusal::SessionExpired);
     let message = "hstore:%20client%20session%20expired";
     check(expired, "session_expired", "10", message);
 }
@@ -136,7 +136,7 @@ fn auth_errors_match_etcd() {
     // `AuthRefusal::Full` has no etcd equivalent.
     assert_eq!(table.len() + 1, AuthRefusal::ALL.len());
     for (refusal, code) in table {
-        check_etcd(status::refused_command(&refusal.into()), code);
+        check_etcd(status::refused(&refusal.into()), code);
     }
     let text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(status::rpc_error_text(ErrorCode::PermissionDenied), text);

@@ -10,10 +10,9 @@ use std::path::Path;
 
 use hstore_core::auth::Principal;
 use hstore_core::codec::Batch;
-use hstore_core::command::{Delete, Put};
+use hstore_core::command::{Command, Delete, Proposal, Put};
 use hstore_core::id::{LogId, LogIndex, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
 use hstore_storage::os::OsDisk;
@@ -271,7 +270,7 @@ fn apply(store: &Store, command: Command) -> Result<Option<String>, StoreFault> 
     };
     let last = store.stats().applied.unwrap_or_default();
     let index = LogIndex(last.index.0 + 1);
-    let outcomes = store.apply_entry(LogId { index, ..last }, ApplyItem::Batch(batch.encode()))?;
+    let outcomes = store.apply(LogId { index, ..last }, ApplyItem::Batch(batch.encode()))?;
     if store.needs_flush() {
         store.flush()?;
     }

@@ -117,7 +117,7 @@ fn skip_to(replay: &Replay, next: LogIndex, losses: &mut Losses) -> Result<(), R
     losses.entries.push(LostEntries { first, last, after });
     let applied = store.stats().applied.unwrap_or_default();
     for index in (first.0..next.0).map(LogIndex) {
-        store.apply_entry(LogId { index, ..applied }, ApplyItem::Blank)?;
+        store.apply(LogId { index, ..applied }, ApplyItem::Blank)?;
     }
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Lists the keys that a command may write.
 
-use hstore_core::command::{CompareTarget, Delete, Operation, Put, Txn};
+use hstore_core::command::{Command, CompareTarget, Delete, Operation, Put, Txn};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::record::Record;
 
 /// The writes in all branches of a command. A range or a lease names no keys, and is left out.

@@ -67,7 +67,7 @@ impl Listeners {
             required_auth: None,
             standby: StandbyConfig::new(&context, &options, certificates),
         };
-        let api = Api::with_config(context, options, settings.connections_max);
+        let api = Api::new(context, options, settings.connections_max);
         let threads = ConnectionThreads::start(connection_threads()).map_err(resource_error)?;
         for (purpose, socket) in ports.sockets(settings).map_err(resource_error)? {
             this.standby

@@ -78,7 +78,7 @@ impl Standby {
         let (config, identity) = (server.listeners.standby.clone(), &server.identity);
         let (lifecycle, data) = (Arc::clone(&config.lifecycle), server.data.display());
         Standby {
-            api: StandbyApi::with_config(
+            api: StandbyApi::new(
                 &server.node,
                 &config.settings,
                 &config.api,

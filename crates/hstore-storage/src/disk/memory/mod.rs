@@ -192,7 +192,6 @@ impl MemoryDisk {
 
     /// Makes reads of the sector at `offset` fail with `EIO`, until it is written again. Returns
     /// false if the file does not exist.
-    #[doc(hidden)]
     pub fn make_unreadable(&self, path: &Path, offset: u64) -> bool {
         let node = lock(&self.state).names.get(path).cloned();
         node.inspect(|node| lock(node).make_unreadable(offset))

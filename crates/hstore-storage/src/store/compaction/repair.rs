@@ -23,7 +23,6 @@ const EXPORT_BYTES_MAX: usize = 12 << 20;
 
 /// The records from `first` to `last` that survive a compaction at `compacted`.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct RecordRange {
     #[prost(int64, tag = "1")]
     first_revision: i64,
@@ -46,7 +45,6 @@ impl RecordRange {
 
 /// A segment that needs repair.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct DamagedSegment {
     /// The file.
     pub path: PathBuf,

@@ -1,8 +1,7 @@
 //! Tests for the size and timing of compaction steps.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use hstore_core::command::Compact;
-use hstore_core::proposal::Command;
+use hstore_core::command::{Command, Compact};
 
 use super::super::tests::world::{apply, empty_store, noise, put};
 use super::*;

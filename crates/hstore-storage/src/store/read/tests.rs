@@ -3,8 +3,7 @@
 
 use std::cell::Cell;
 
-use hstore_core::command::Delete;
-use hstore_core::proposal::Command;
+use hstore_core::command::{Command, Delete};
 
 use super::super::read_view::KEYS_IN_MEMORY_MAX;
 use super::super::tests::world::{apply, empty_store, put};

@@ -2,10 +2,9 @@
 
 use std::cell::Cell;
 
-use hstore_core::command::{Operation, Txn};
+use hstore_core::command::{Command, Operation, Txn};
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::Refusal;
-use hstore_core::proposal::Command;
 
 use super::super::Progress;
 use super::super::walk::{CompactionGuard, WalkChunk};

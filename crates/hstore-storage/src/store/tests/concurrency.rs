@@ -112,7 +112,7 @@ fn concurrent_reads_see_entries_atomically() {
             }
             let id = log_id(1, world.log.len() as u64);
             let item = batch(commands.into_iter().map(|command| (None, command)));
-            let outcomes = store.apply_entry(id, item.clone()).unwrap();
+            let outcomes = store.apply(id, item.clone()).unwrap();
             assert_eq!(world.model.apply(id, &item), outcomes);
             world.log.push((id, item));
             world.outcomes.push(outcomes);

@@ -94,7 +94,7 @@ fn hashing_pauses_compaction_and_ignores_later_writes() {
     for command in [put(&[3], b"later"), compact(expected.revision.0)] {
         next.index.0 += 1;
         let item = batch([(None, command)]);
-        store.apply_entry(next, item).unwrap();
+        store.apply(next, item).unwrap();
     }
     for _ in 0..50 {
         assert_eq!(store.maintain().unwrap(), Progress::Idle, "not paused");

@@ -3,10 +3,9 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use hstore_core::command::{Delete, GrantLease, Put};
+use hstore_core::command::{Command, Delete, GrantLease, Put};
 use hstore_core::id::LeaseTime;
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 
 use super::faults::interrupt;
 use super::world::*;

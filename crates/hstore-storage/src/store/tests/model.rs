@@ -7,10 +7,9 @@ use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, Revision};
 use hstore_core::machine::{self, Machine};
 use hstore_core::membership::Membership;
-use hstore_core::outcome::Refusal;
+use hstore_core::outcome::{Outcome, Refusal};
 use hstore_core::range::{Range, RangeResult};
 use hstore_core::record::Record;
-use hstore_core::reply::Outcome;
 use hstore_core::testing::MemoryView;
 
 use super::super::ApplyItem;
@@ -46,9 +45,7 @@ impl Model {
                 let time_ms = Batch::times(bytes).map(|it| self.machine.advance_stamp_clock(it));
                 let first = self.machine.revision().0 + 1;
                 for proposal in &proposals {
-                    let Ok(outcome) =
-                        self.machine
-                            .apply_proposal(&mut self.view, id.index, proposal);
+                    let Ok(outcome) = self.machine.apply(&mut self.view, id.index, proposal);
                     outcomes.push(outcome);
                 }
                 for revision in first..=self.machine.revision().0 {

@@ -2,11 +2,10 @@
 //! snapshots, restarts and crashes.
 
 use hstore_core::command::{
-    Compare, CompareTarget, Delete, GrantLease, Operation, Put, Relation, RequestId, Txn,
+    Command, Compare, CompareTarget, Delete, GrantLease, Operation, Put, Relation, RequestId, Txn,
 };
 use hstore_core::id::{LeaseTime, LogIndex, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::proposal::Command;
 use hstore_core::range::Range;
 use proptest::prelude::*;
 

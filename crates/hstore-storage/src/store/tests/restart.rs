@@ -7,9 +7,8 @@ use bytes::Bytes;
 use hstore_core::id::{ClusterId, LogIndex};
 
 use super::super::marker::Marker;
-use super::super::metadata;
 use super::super::{
-    ApplyItem, LogRange, OpenOutcome, RebuildReason, Store, StoreError, StoreFault,
+    ApplyItem, LogRange, OpenOutcome, RebuildReason, Store, StoreError, StoreFault, metadata,
 };
 use super::world::*;
 use crate::engine::{Engine, EngineNumber, EngineSource, WriteBatch, contract};
@@ -205,16 +204,14 @@ fn open_engine(world: &World) -> (Arc<dyn Engine>, BTreeMap<Bytes, Bytes>) {
 fn apply_rejects_out_of_order_entries_and_closed_store() {
     let mut world = half_flushed_world();
     for index in [0, 99, 101, 500] {
-        let result = world
-            .store()
-            .apply_entry(log_id(20, index), ApplyItem::Blank);
+        let result = world.store().apply(log_id(20, index), ApplyItem::Blank);
         assert!(matches!(result, Err(StoreFault::OutOfOrder { found, .. }) if found.0 == index));
     }
     // The rejected entries had no effect.
     world.run([put(b"key", b"value")]);
     world.check();
     world.store().close().unwrap();
-    let result = world.store().apply_entry(log_id(20, 101), ApplyItem::Blank);
+    let result = world.store().apply(log_id(20, 101), ApplyItem::Blank);
     assert!(matches!(result, Err(StoreFault::Closed)));
     assert!(matches!(world.store().flush(), Err(StoreFault::Closed)));
     assert!(matches!(world.store().close(), Err(StoreFault::Closed)));

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use hstore_core::command::{GrantLease, RequestId};
+use hstore_core::command::{Command, GrantLease, RequestId};
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
 use hstore_core::key::KeyRange;
 use hstore_core::membership::{Member, Membership};
-use hstore_core::proposal::Command;
 
 use super::super::{ApplyItem, OpenOutcome, RebuildReason, Store, StoreError, StoreFault};
 use super::world::*;
@@ -66,9 +65,7 @@ fn installed_snapshot_reproduces_source_store() {
         let hash = world.store().content_hash().unwrap();
         assert_eq!(store.content_hash().unwrap(), hash);
     };
-    store
-        .apply_entry(world.log[0].0, world.log[0].1.clone())
-        .unwrap();
+    store.apply(world.log[0].0, world.log[0].1.clone()).unwrap();
     assert_eq!(store.install_snapshot(&path).unwrap(), header);
     assert_same(&world);
     assert_eq!(replica.engines.list().unwrap().len(), 1);

@@ -1,6 +1,6 @@
 //! Tests that disk use and the number of segments stay bounded under sustained writes.
 
-use hstore_core::proposal::Command;
+use hstore_core::command::Command;
 
 use super::world::*;
 use crate::disk::memory::rng::mix;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::codec::Batch;
+use hstore_core::command::{Command, Proposal};
 use hstore_core::id::LeaseTime;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::trust::ReplaceTrust;
 
 use super::super::ApplyItem;

@@ -8,17 +8,17 @@ use hstore_core::auth::{
 use hstore_core::change::{Change, ChangeCommand, EvaluatedCall, Function, Query};
 use hstore_core::codec::Batch;
 use hstore_core::command::{
-    Compare, CompareTarget, Delete, GrantLease, Operation, Put, Relation, ReserveNode, Txn,
+    Command, Compare, CompareTarget, Delete, GrantLease, Operation, Proposal, Put, Relation,
+    ReserveNode, Txn,
 };
 use hstore_core::functions::SetFunction;
 use hstore_core::id::{Incarnation, LeaseTime, NodeId, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::options::{ChangeOptions, SetOption};
+use hstore_core::outcome::{Outcome, Refusal};
 use hstore_core::prepared::PreparedTxn;
-use hstore_core::proposal::{Command, Proposal};
 use hstore_core::range::Range;
 use hstore_core::renewals::{LeaderId, LogRenewals};
-use hstore_core::reply::{Outcome, Refusal};
 use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
 use hstore_core::trust::ReplaceTrust;
 use hstore_core::version::ClusterVersion;
@@ -68,7 +68,7 @@ fn run(store: &Store, time: u64, principal: &Principal, command: Command) -> Out
         .encode(),
     );
     let id = log_id(1, store.applied().0.unwrap().index.0 + 1);
-    store.apply_entry(id, item).unwrap().remove(0)
+    store.apply(id, item).unwrap().remove(0)
 }
 
 /// Returns a store, and a user who may use its keys.
@@ -163,8 +163,10 @@ fn other_commands() -> Vec<Command> {
     };
     let mut historical = PreparedTxn::new(read(Revision(1)), Revision(1));
     historical.defers_ranges = true;
-    let mut options = WriteOptions::default();
-    options.ttl_s = 5.try_into().ok();
+    let options = WriteOptions {
+        ttl_s: 5.try_into().ok(),
+        ..WriteOptions::default()
+    };
     vec![
         Command::Txn(compare(CompareTarget::Version(-1))),
         Command::Txn(compare(CompareTarget::Value(Bytes::new()))),

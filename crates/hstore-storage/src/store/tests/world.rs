@@ -9,13 +9,12 @@ use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::clock_history::{ClockHistory, TimeQuery};
 use hstore_core::codec::Batch;
-use hstore_core::command::{Compact, Delete, Put, RequestId};
+use hstore_core::command::{Command, Compact, Delete, Proposal, Put, RequestId};
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, NodeId, Revision, Term};
 use hstore_core::key::KeyRange;
 use hstore_core::machine::View;
-use hstore_core::proposal::{Command, Proposal};
+use hstore_core::outcome::Outcome;
 use hstore_core::range::{Range, RangeResult};
-use hstore_core::reply::Outcome;
 use hstore_core::stamp::WallTime;
 use hstore_core::version::ClusterVersion;
 
@@ -395,9 +394,7 @@ pub(in crate::store) fn apply(
     commands: impl IntoIterator<Item = Command>,
 ) {
     let commands = commands.into_iter().map(|command| (None, command));
-    store
-        .apply_entry(log_id(1, index), batch(commands))
-        .unwrap();
+    store.apply(log_id(1, index), batch(commands)).unwrap();
 }
 
 pub(super) fn assert_matches_model(store: &Store, model: &Model) {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use hstore_core::auth::AuthCommand;
+use hstore_core::command::Command;
 use hstore_core::id::LogIndex;
-use hstore_core::proposal::Command;
 use hstore_node::Replay;
 use hstore_proto::hstore::v1::{AddMemberRequest, Member};
 use hstore_storage::os::OsDisk;
