@@ -11,7 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A process of this host.
 pub struct Entry {
+    /// The process ID.
     pub id: u32,
+    /// The parent's process ID.
     pub parent: u32,
     /// The program and its arguments, separated by spaces.
     pub command: String,

@@ -2,19 +2,17 @@
 
 use std::io::{self, IsTerminal};
 
-use hstore_client::Cause;
 use hstore_client::dns::await_lookup;
-use hstore_client::{Client, ErrorCode, TIMEOUT};
+use hstore_client::{Cause, Client, ErrorCode, TIMEOUT};
 use hstore_term::Exit;
 use hstore_term::output::{eprint_line, eprint_styled, eprint_text};
 
 use crate::args::{Color, Command, Contexts, Format, Global, User};
-use crate::denied;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::render::{self, View};
 use crate::run::{self, Context};
-use crate::{hosts, names, secret, target};
+use crate::{denied, hosts, names, secret, target};
 
 /// Runs commands with a set of global options.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +51,7 @@ impl App {
             // One unresponsive name server would use up the default timeout.
             await_lookup(&client.addresses()).await;
         }
-        let client = self.apply_timeout(log_in(client)).with_causes();
+        let client = self.apply_timeout(log_in(client));
         if let Some(member) = &target.member {
             names::locate(&client, member).await?;
         }
@@ -175,7 +173,7 @@ impl App {
     fn context(&self, client: &Client, line: &Global, stdin: bool) -> Context {
         let interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
         Context {
-            client: client.with_causes(),
+            client: client.clone(),
             cluster_id: self.global.cluster_id,
             flags: line.settings(),
             connection: line.connection_words(),

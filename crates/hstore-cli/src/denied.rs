@@ -2,9 +2,7 @@
 
 use std::ffi::OsString;
 
-use hstore_client::Cause;
-use hstore_client::Error;
-use hstore_client::ErrorCode;
+use hstore_client::{Cause, Error, ErrorCode};
 
 use crate::args::{Command, Lease, Snapshot};
 use crate::failure::Failure;
@@ -31,8 +29,8 @@ pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) 
                 "this needs {needs}. Ask a root user to grant it; `user show NAME` and `role show \
                  ROLE` list what you have"
             );
-            let cause = Cause::Specific;
-            Error::WithCause {
+            let cause = Some(Cause::Specific);
+            Error::Refused {
                 code,
                 cause,
                 message,

@@ -3,8 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use hstore_client::Cause;
-use hstore_client::{Error, ErrorCode, TlsError};
+use hstore_client::{Cause, Error, ErrorCode, TlsError};
 use hstore_storage::snapshot::SnapshotError;
 use hstore_storage::store::{StoreError, StoreFault};
 use hstore_term::{CommandError, Exit};
@@ -76,8 +75,7 @@ impl Failure {
 
     /// Returns an error that the CLI detected, under one of the cluster's error codes.
     pub(crate) fn with_code(code: ErrorCode, message: impl Into<String>) -> Failure {
-        let message = message.into();
-        Error::Refused { code, message }.into()
+        Error::refused(code, message).into()
     }
 
     pub(crate) fn io(resource: impl Into<String>, error: io::Error) -> Failure {

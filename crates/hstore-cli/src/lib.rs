@@ -45,7 +45,7 @@ pub use saved_context::SavedContext;
 pub const VERSION: &str = env!("HSTORE_VERSION");
 
 /// Runs the command-line client. `arguments` starts with the program name.
-pub async fn main_with(arguments: Vec<OsString>) -> ExitCode {
+pub async fn main(arguments: Vec<OsString>) -> ExitCode {
     entry::start(arguments).await
 }
 

@@ -13,7 +13,7 @@ fn main() -> std::io::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let exit = runtime.block_on(hstore_cli::main_with(arguments::original()));
+    let exit = runtime.block_on(hstore_cli::main(arguments::original()));
     // A thread blocked on terminal input must not delay the exit.
     runtime.shutdown_background();
     Ok(exit)

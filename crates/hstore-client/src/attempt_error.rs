@@ -97,9 +97,18 @@ impl AttemptError {
     }
 
     pub(crate) fn into_error(self) -> Error {
-        let AttemptError { code, message, .. } = self;
+        let AttemptError {
+            code,
+            cause,
+            message,
+            ..
+        } = self;
         match self.reason {
-            None => Error::Refused { code, message },
+            None => Error::Refused {
+                code,
+                cause,
+                message,
+            },
             Some(reason) => Error::ChangeFailed {
                 code,
                 reason,

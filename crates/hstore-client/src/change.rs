@@ -84,10 +84,7 @@ pub fn parse_function(
     min: Option<i64>,
     max: Option<i64>,
 ) -> Result<Function, Error> {
-    let invalid = |message: String| Error::Refused {
-        code: ErrorCode::InvalidArgument,
-        message,
-    };
+    let invalid = |message: String| Error::refused(ErrorCode::InvalidArgument, message);
     let is_counter = matches!(name, "increment" | "decrement");
     if !is_counter && min.or(max).is_some() {
         let message = "min and max apply only to increment and decrement";
@@ -135,10 +132,11 @@ fn explain_unsupported(error: Error) -> Error {
         Error::Refused {
             code: code @ ErrorCode::Unsupported,
             message,
-        } => Error::Refused {
+            ..
+        } => Error::refused(
             code,
-            message: format!("change functions need a newer hstore on every node: {message}"),
-        },
+            format!("change functions need a newer hstore on every node: {message}"),
+        ),
         error => error,
     }
 }

@@ -107,7 +107,6 @@ impl Client {
             call_options: CallOptions {
                 total: TIMEOUT,
                 unreachable: UNREACHABLE_TIMEOUT,
-                reports_causes: false,
             },
         }
     }
@@ -125,14 +124,6 @@ impl Client {
     pub fn wait_for_ready(mut self) -> Client {
         self.call_options.unreachable = Duration::MAX;
         self
-    }
-
-    /// Returns a clone whose calls may fail with [`Error::WithCause`].
-    #[must_use]
-    pub fn with_causes(&self) -> Client {
-        let mut client = self.clone();
-        client.call_options.reports_causes = true;
-        client
     }
 
     /// Sets the credentials for this client and all its existing and future clones.

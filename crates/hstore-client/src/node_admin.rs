@@ -68,14 +68,9 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// Creates a client that connects on first use. `time_limit` applies to connecting and to
-    /// inexpensive RPCs.
-    pub fn lazy(address: SocketAddr, time_limit: Duration) -> Result<AdminClient> {
-        AdminClient::lazy_with(address, &address.to_string(), None, time_limit)
-    }
-
-    /// Like [`AdminClient::lazy`], with the `host` and `tls` of [`AdminClient::connect_with`].
-    pub fn lazy_with(
+    /// Like [`AdminClient::connect`], but connects on first use. `time_limit` applies to connecting
+    /// and to inexpensive RPCs.
+    pub fn lazy(
         address: SocketAddr,
         host: &str,
         tls: Option<&Tls>,
@@ -94,18 +89,15 @@ impl AdminClient {
     }
 
     /// Connects to a node, and logs in as `user` if the node has authentication enabled.
-    pub async fn connect(address: SocketAddr, user: Option<AuthenticateRequest>) -> Result<Self> {
-        AdminClient::connect_with(address, &address.to_string(), None, user).await
-    }
-
-    /// Like [`AdminClient::connect`], but uses TLS if `tls` is set or `host` starts with
-    /// `https://`. `host` is the `HOST[:PORT]` that resolved to `address`. It is shown in errors,
+    ///
+    /// Uses TLS if `tls` is set or `host` starts with `https://`.
+    /// `host` is the `HOST[:PORT]` that resolved to `address`. It is shown in errors,
     /// and verified unless `tls` has a server name. Without TLS, the password leaves this machine only
     /// if `host` starts with `http://`.
     ///
     /// The error code is `AuthFailed` if either side rejects a certificate, and `TlsFailed` if the
     /// handshake fails for another reason, such as a server without TLS.
-    pub async fn connect_with(
+    pub async fn connect(
         address: SocketAddr,
         host: &str,
         tls: Option<&Tls>,
@@ -114,7 +106,7 @@ impl AdminClient {
         AdminClient::connect_member(&MemberRef::at(host), address, host, tls, user).await
     }
 
-    /// Like [`AdminClient::connect_with`], but fails unless the node is `member`. If that has a node
+    /// Like [`AdminClient::connect`], but fails unless the node is `member`. If that has a node
     /// ID, the client never reconnects.
     pub async fn connect_member(
         member: &MemberRef,

@@ -183,7 +183,6 @@ impl Watch {
         self.call_options = CallOptions {
             total: timeout,
             unreachable: timeout,
-            ..self.call_options
         };
         self
     }
@@ -389,12 +388,11 @@ fn cluster_of(response: &WatchResponse) -> ClusterId {
 }
 
 fn cluster_replaced() -> Error {
-    Error::Refused {
-        code: ErrorCode::ClusterMismatch,
-        message: "the watch cannot continue because the nodes now belong to another cluster, as \
-                  after a restore; read the keys again with a new client"
-            .to_owned(),
-    }
+    Error::refused(
+        ErrorCode::ClusterMismatch,
+        "the watch cannot continue because the nodes now belong to another cluster, as \
+                  after a restore; read the keys again with a new client",
+    )
 }
 
 /// Converts a cancellation response to the status that a unary RPC would have returned.

@@ -213,8 +213,8 @@ macro_rules! refusals {
     };
 }
 
-// After the arrow: the error code and the subcode. `ErrorCode` cannot grow, so a new refusal takes
-// the code whose statuses and retry advice fit, and a subcode.
+// After the arrow: the error code and the subcode. Older clients know no new code, so a new
+// refusal takes the code whose statuses and retry advice fit, and a subcode.
 refusals! {
     /// A node ID is already reserved for this address.
     #[error("this peer address is already reserved for another member")]

@@ -94,7 +94,12 @@ impl DemoCluster {
                 config.clone(),
             )));
             let time_limit = STATUS_TIMEOUT * timeout_scale(nodes);
-            clients.push(AdminClient::lazy(addresses.client, time_limit)?);
+            clients.push(AdminClient::lazy(
+                addresses.client,
+                &addresses.client.to_string(),
+                None,
+                time_limit,
+            )?);
             all.push(addresses);
         }
         Ok(DemoCluster {

@@ -5,12 +5,11 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join_all, join3, try_join};
-use hstore_client::MemberRef;
 use hstore_client::dns::{LOOKUP_TIMEOUT, Resolver, await_lookup};
 use hstore_client::local::RunningNode;
 use hstore_client::tcp::Tcp;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
-use hstore_client::{Address, Client, Error, ErrorCode, health};
+use hstore_client::{Address, Client, Error, ErrorCode, MemberRef, health};
 use hstore_term::{Exit, platform};
 use tokio::time::{Instant, timeout};
 
@@ -30,19 +29,9 @@ const RTT_SAMPLES: usize = 5;
 /// Returns whether an error is due to the caller's credentials or TLS settings. Any other error
 /// comes from a faulty node, and becomes a finding.
 pub fn is_caller_error(error: &Error) -> bool {
-    // The errors of a client that has not asked for causes have only a message.
-    let is_outdated = matches!(error, Error::Refused { message, .. }
-    if ["has expired", "is not valid yet"].iter().any(|it| message.contains(&format!("the server's certificate {it}"))));
-    !is_outdated
-        && validity_problem(error).is_none()
+    validity_problem(error).is_none()
         && (error.code() == ErrorCode::TlsFailed
             || Exit::from_code(error.code()) == Exit::Permission)
-}
-
-/// Returns whether an error with this code and message comes from a TLS handshake.
-pub fn is_tls_error(code: ErrorCode, message: &str) -> bool {
-    code == ErrorCode::TlsFailed
-        || (code == ErrorCode::AuthFailed && message.contains("certificate"))
 }
 
 /// Probes the members of `cluster`, which is the view of the client's current node, or else the
@@ -54,7 +43,6 @@ pub async fn gather(
     local_nodes: &[RunningNode],
 ) -> Facts {
     let now_s = now_us() / 1_000_000;
-    let client = &client.with_causes();
     let mut nodes: Vec<NodeFacts> = match &cluster {
         Some(cluster) => cluster.members.iter().map(NodeFacts::from_member).collect(),
         None => nodes_from_addresses(client, local_nodes),

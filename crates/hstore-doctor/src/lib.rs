@@ -21,7 +21,7 @@ pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};
 pub use gather::identify;
-pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error, is_tls_error};
+pub use gather::{REQUEST_TIMEOUT, gather, is_caller_error};
 pub use takeover::{Takeover, TakeoverPhase};
 
 /// The collected facts and the findings derived from them.

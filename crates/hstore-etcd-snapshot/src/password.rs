@@ -14,12 +14,7 @@ pub const COST_MAX: u32 = 14;
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Hashes a password as etcd does. Returns `None` if it is longer than [`PASSWORD_BYTES_MAX`].
-pub fn hash(password: &str, salt: [u8; 16]) -> Option<PasswordHash> {
-    hash_with_cost(password, COST, salt)
-}
-
-/// Like [`hash`], with another cost than the default.
-pub fn hash_with_cost(password: &str, cost: u32, salt: [u8; 16]) -> Option<PasswordHash> {
+pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Option<PasswordHash> {
     if password.len() > PASSWORD_BYTES_MAX {
         return None;
     }

@@ -10,7 +10,7 @@ use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Outcome;
-use hstore_node::{Node, NodeConfig, NodeError, NodeOptions};
+use hstore_node::{Node, NodeConfig, NodeError};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::peer::PeerTransport;
 use hstore_runtime::{ThreadExecutors, memory, node_env};
@@ -37,7 +37,7 @@ impl ImportNode {
             .map_err(|error| command_error!(Internal, "cannot spawn threads: {error}"))?;
         let disk = builder.disk();
         let env = node_env(data, disk, PeerTransport::default(), Arc::clone(&threads))?;
-        let node = Node::start_with(config, env).await.map_err(|error| {
+        let node = Node::start(config, env, None).await.map_err(|error| {
             CommandError::new(error.code(), format!("{}: {error}", data.display()))
         })?;
         let mut leader_state = node.leader_state();
@@ -82,11 +82,11 @@ impl ImportNode {
     }
 }
 
-fn config(data: PathBuf, name: String, memory_bytes: Option<u64>) -> NodeOptions {
+fn config(data: PathBuf, name: String, memory_bytes: Option<u64>) -> NodeConfig {
     // The node has no listeners, so it must not advertise any address.
     let mut config = NodeConfig::new(data, name, String::new(), String::new());
     config.lease_clock_runs = false;
-    NodeOptions::from(config).with_memory(memory_bytes)
+    config.with_memory(memory_bytes)
 }
 
 pub(super) async fn propose(node: Node, command: Command) -> Result<Outcome, NodeError> {

@@ -49,14 +49,9 @@ pub enum Error {
     Refused {
         /// The node's error code.
         code: ErrorCode,
+        /// What distinguishes this failure from others with the same code.
+        cause: Option<Cause>,
         /// The node's error message.
-        message: String,
-    },
-    /// Takes the place of `Refused` for a client that asks for causes.
-    #[error("{message}")]
-    WithCause {
-        code: ErrorCode,
-        cause: Cause,
         message: String,
     },
     /// A change function failed. Nothing was written.
@@ -110,10 +105,7 @@ pub enum Cause {
 
 impl From<TlsError> for Error {
     fn from(error: TlsError) -> Error {
-        Error::Refused {
-            code: error.code(),
-            message: error.to_string(),
-        }
+        Error::refused(error.code(), error.to_string())
     }
 }
 
@@ -123,10 +115,19 @@ impl Error {
         Error::Nonsense { what: problem }
     }
 
-    /// Returns the cause, if the client asks for causes and this error has one.
+    /// Reports a refusal that its code describes fully.
+    pub fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
+        Error::Refused {
+            code,
+            cause: None,
+            message: message.into(),
+        }
+    }
+
+    /// Returns what distinguishes this error from others with the same code.
     pub fn typed_cause(&self) -> Option<Cause> {
         match self {
-            Error::WithCause { cause, .. } => Some(*cause),
+            Error::Refused { cause, .. } => *cause,
             _ => None,
         }
     }
@@ -146,9 +147,7 @@ impl Error {
             Error::ElectionLost => ErrorCode::ElectionLost,
             Error::Compacted { .. } => ErrorCode::Compacted,
             Error::Unreachable { .. } => ErrorCode::Unreachable,
-            Error::Refused { code, .. }
-            | Error::WithCause { code, .. }
-            | Error::ChangeFailed { code, .. } => *code,
+            Error::Refused { code, .. } | Error::ChangeFailed { code, .. } => *code,
             Error::Timeout { .. } => ErrorCode::Timeout,
             Error::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
             Error::Nonsense { .. } => ErrorCode::Internal,

@@ -23,7 +23,7 @@ pub(crate) struct Capacity {
     local: Arc<LocalMember>,
     monitor: Monitor,
     disk_space: Mutex<DiskSpace>,
-    /// See `NodeOptions::strict_quota_below_bytes`.
+    /// See `NodeConfig::strict_quota_below_bytes`.
     pub(crate) has_strict_quota: AtomicBool,
     /// See `background::index_budget`.
     pub(crate) is_index_full: AtomicBool,

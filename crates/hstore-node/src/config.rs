@@ -1,13 +1,12 @@
 //! Node configuration, including every tunable limit.
 
-use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use hstore_core::id::{ClusterId, Revision};
 use hstore_core::settings::QUOTA_BYTES_MIN;
 use hstore_core::topology::Urls;
-use hstore_storage::store::{SEGMENT_BYTES, StoreOptions};
+use hstore_storage::store::{SEGMENT_BYTES, StoreLimits};
 
 use crate::memory_plan::{MEMORY_BYTES_MIN, MemoryPlan};
 
@@ -30,105 +29,7 @@ pub struct ResponseLimits {
     pub one: usize,
 }
 
-/// The configuration of a node. It converts from a [`NodeConfig`], and dereferences to its fields.
-#[derive(Clone, Debug)]
-pub struct NodeOptions {
-    base: NodeConfig,
-    pub(crate) memory_bytes: Option<u64>,
-    /// The size at which a segment of the store is sealed.
-    pub data_segment_bytes: u64,
-    /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
-    /// alarm lasts until it is disarmed.
-    pub strict_quota_below_bytes: Option<u64>,
-    /// The clusters that this one has replaced. Their members are told that they were removed when
-    /// they connect. They then stop, instead of forming a second quorum.
-    pub replaced_clusters: Vec<ClusterId>,
-    /// Whether the node is never promoted automatically, and never holds up the voters' writes.
-    pub is_replica: bool,
-    /// Whether the API serves all requests while the node is a learner.
-    pub serves_as_learner: bool,
-    /// See [`MemoryPlan::index`].
-    pub index_bytes_max: usize,
-    /// Whether nobody chose `keep_history`, so that it yields to `index_bytes_max`.
-    pub has_default_retention: bool,
-    /// All advertised URLs, if the operator has listed them.
-    pub urls: Urls,
-    /// The voters that a forming cluster needs before it leaves the previous release's version.
-    pub initial_voters: usize,
-    /// The revision at which a restored cluster continues, if this is its first start.
-    pub first_revision: Option<Revision>,
-}
-
-impl NodeOptions {
-    /// Returns the options of a server with default settings. The server applies its settings to
-    /// them, and the simulators their smaller limits.
-    pub fn for_server(base: NodeConfig, memory_bytes: Option<u64>) -> NodeOptions {
-        let mut options = NodeOptions::from(base).with_memory(memory_bytes);
-        options.set_election_timeout(Duration::from_millis(400));
-        options.keep_history = KeepHistory {
-            age: Some(Duration::from_hours(72)),
-            revisions: Some(10_000_000),
-        };
-        // Such a quota tests etcd's alarm, typically with values that compress to nothing.
-        options.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
-        options.serves_as_learner = true;
-        options.has_default_retention = true;
-        options
-    }
-
-    /// Replaces the memory limits with those for `memory_bytes`, which is `None` if it is unknown.
-    #[must_use]
-    pub fn with_memory(mut self, memory_bytes: Option<u64>) -> NodeOptions {
-        let plan = MemoryPlan::new(memory_bytes);
-        self.cache_bytes = plan.cache as u64;
-        self.index_bytes_max = plan.index;
-        self.recent_bytes_max = plan.write_buffer;
-        self.proposal_bytes_max = plan.proposals;
-        self.answer_bytes_max.all = plan.responses;
-        self.answer_bytes_max.one = plan.response_bytes_max;
-        self.watches_max = plan.watches_max;
-        self.watch_bytes_max = plan.events;
-        NodeOptions {
-            memory_bytes,
-            ..self
-        }
-    }
-}
-
-impl From<NodeConfig> for NodeOptions {
-    fn from(base: NodeConfig) -> NodeOptions {
-        NodeOptions {
-            base,
-            memory_bytes: None,
-            data_segment_bytes: SEGMENT_BYTES,
-            strict_quota_below_bytes: None,
-            replaced_clusters: Vec::new(),
-            is_replica: false,
-            serves_as_learner: false,
-            index_bytes_max: usize::MAX,
-            has_default_retention: false,
-            urls: Urls::default(),
-            initial_voters: 0,
-            first_revision: None,
-        }
-    }
-}
-
-impl Deref for NodeOptions {
-    type Target = NodeConfig;
-
-    fn deref(&self) -> &NodeConfig {
-        &self.base
-    }
-}
-
-impl DerefMut for NodeOptions {
-    fn deref_mut(&mut self) -> &mut NodeConfig {
-        &mut self.base
-    }
-}
-
-/// The part of a node's configuration whose fields are fixed. [`NodeOptions`] extends it.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The data directory. It must contain an identity before the node starts.
@@ -190,6 +91,30 @@ pub struct NodeConfig {
     pub follows_requests: bool,
     /// The interval between progress notifications for idle watches that requested them.
     pub watch_progress_interval: Duration,
+    /// The memory that the node may use, if that is known.
+    pub memory_bytes: Option<u64>,
+    /// The size at which a segment of the store is sealed.
+    pub data_segment_bytes: u64,
+    /// A quota below this size works as in etcd: new data counts with its uncompressed size, and an
+    /// alarm lasts until it is disarmed.
+    pub strict_quota_below_bytes: Option<u64>,
+    /// The clusters that this one has replaced. Their members are told that they were removed when
+    /// they connect. They then stop, instead of forming a second quorum.
+    pub replaced_clusters: Vec<ClusterId>,
+    /// Whether the node is never promoted automatically, and never holds up the voters' writes.
+    pub is_replica: bool,
+    /// Whether the API serves all requests while the node is a learner.
+    pub serves_as_learner: bool,
+    /// See [`MemoryPlan::index`].
+    pub index_bytes_max: usize,
+    /// Whether nobody chose `keep_history`, so that it yields to `index_bytes_max`.
+    pub has_default_retention: bool,
+    /// All advertised URLs, if the operator has listed them.
+    pub urls: Urls,
+    /// The voters that a forming cluster needs before it leaves the previous release's version.
+    pub initial_voters: usize,
+    /// The revision at which a restored cluster continues, if this is its first start.
+    pub first_revision: Option<Revision>,
 }
 
 impl NodeConfig {
@@ -215,7 +140,7 @@ impl NodeConfig {
             election_max: Duration::from_secs(1),
             cache_bytes: plan.cache as u64,
             recent_bytes_max: plan.write_buffer,
-            block_bytes: StoreOptions::default().block_bytes,
+            block_bytes: StoreLimits::default().block_bytes,
             segment_bytes: 32 * 1024 * 1024,
             log_tail_bytes_max: 8 * 1024 * 1024,
             snapshot_log_bytes_min: 64 * 1024 * 1024,
@@ -235,7 +160,51 @@ impl NodeConfig {
             lease_clock_runs: true,
             follows_requests: false,
             watch_progress_interval: Duration::from_mins(10),
+            memory_bytes: None,
+            data_segment_bytes: SEGMENT_BYTES,
+            strict_quota_below_bytes: None,
+            replaced_clusters: Vec::new(),
+            is_replica: false,
+            serves_as_learner: false,
+            index_bytes_max: usize::MAX,
+            has_default_retention: false,
+            urls: Urls::default(),
+            initial_voters: 0,
+            first_revision: None,
         }
+    }
+
+    /// Applies the defaults of a server. The server then applies its settings,
+    /// and the simulators their smaller limits.
+    #[must_use]
+    pub fn for_server(self, memory_bytes: Option<u64>) -> NodeConfig {
+        let mut config = self.with_memory(memory_bytes);
+        config.set_election_timeout(Duration::from_millis(400));
+        config.keep_history = KeepHistory {
+            age: Some(Duration::from_hours(72)),
+            revisions: Some(10_000_000),
+        };
+        // Such a quota tests etcd's alarm, typically with values that compress to nothing.
+        config.strict_quota_below_bytes = Some(QUOTA_BYTES_MIN);
+        config.serves_as_learner = true;
+        config.has_default_retention = true;
+        config
+    }
+
+    /// Replaces the memory limits with those for `memory_bytes`, which is `None` if it is unknown.
+    #[must_use]
+    pub fn with_memory(mut self, memory_bytes: Option<u64>) -> NodeConfig {
+        let plan = MemoryPlan::new(memory_bytes);
+        self.cache_bytes = plan.cache as u64;
+        self.index_bytes_max = plan.index;
+        self.recent_bytes_max = plan.write_buffer;
+        self.proposal_bytes_max = plan.proposals;
+        self.answer_bytes_max.all = plan.responses;
+        self.answer_bytes_max.one = plan.response_bytes_max;
+        self.watches_max = plan.watches_max;
+        self.watch_bytes_max = plan.events;
+        self.memory_bytes = memory_bytes;
+        self
     }
 
     /// Sets both election timeouts from the server's `election` setting.
@@ -269,7 +238,7 @@ mod tests {
             (256, [8, 8, 8, 32, 64, 32]),
             (64, [8, 8, 8, 32, 64, 32]),
         ] {
-            let config = NodeOptions::from(config()).with_memory(Some(memory_mib << 20));
+            let config = config().with_memory(Some(memory_mib << 20));
             let bounds = [
                 config.cache_bytes as usize,
                 config.recent_bytes_max,

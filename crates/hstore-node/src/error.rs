@@ -111,8 +111,10 @@ impl NodeError {
     pub(crate) fn refused(code: ErrorCode, reason: String) -> NodeError {
         NodeError::Refused { code, reason }
     }
+}
 
-    pub(crate) fn from_refusal(refusal: &Refusal) -> NodeError {
+impl From<Refusal> for NodeError {
+    fn from(refusal: Refusal) -> NodeError {
         NodeError::refused(refusal.code(), refusal.to_string())
     }
 }

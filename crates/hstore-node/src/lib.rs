@@ -55,7 +55,7 @@ pub use client::ClientId;
 pub use cluster_time::{ClusterTime, add_clock_to_note};
 pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
-pub use config::{KeepHistory, NodeConfig, NodeOptions, ResponseLimits};
+pub use config::{KeepHistory, NodeConfig, ResponseLimits};
 pub use damage::Damage;
 pub use damage::{REPLACEMENTS_PER_DAY_MAX, Replacement, would_keep_its_vote};
 pub use env::{
@@ -80,7 +80,9 @@ pub use raft::{
     Replay, ReplayError, ReplayTarget, encoded_proposals, remove_keys, without_signing_keys,
 };
 pub use read::response_budget::ResponsePermit;
-pub use repair::{RepairConfig, SET_ASIDE_PREFIXES, ScrubStatus, record_etcd_wal_dir};
+pub use repair::{
+    RepairConfig, RepairConfigSource, SET_ASIDE_PREFIXES, ScrubStatus, record_etcd_wal_dir,
+};
 pub use rollback_window::WindowLength;
 pub use shared::archive::ArchiveStatus;
 pub use shared::upgrade::UpgradeStatus;

@@ -13,7 +13,7 @@ use hstore_core::settings::{SettingKey, SettingValue};
 use hstore_core::version::ClusterVersion;
 use tokio::sync::watch;
 
-use crate::config::{KeepHistory, NodeOptions};
+use crate::config::{KeepHistory, NodeConfig};
 use crate::raft::Consensus;
 use crate::rollback_window::WindowLength;
 use crate::status::LeaderState;
@@ -41,7 +41,7 @@ pub struct EffectiveSettings {
 }
 
 pub(crate) struct LocalMember {
-    pub(crate) config: Arc<NodeOptions>,
+    pub(crate) config: Arc<NodeConfig>,
     pub(crate) consensus: Consensus,
     pub(crate) incarnation: Incarnation,
     /// The configured name, or its replacement if another member already had it.

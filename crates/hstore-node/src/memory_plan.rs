@@ -27,7 +27,9 @@ pub struct MemoryPlan {
     memory: usize,
     /// Keys, revisions and leases.
     pub index: usize,
+    /// The value cache.
     pub cache: usize,
+    /// The records that are not flushed yet.
     pub write_buffer: usize,
     /// Pending proposals. Waiting calls to user functions get half as much again.
     pub proposals: usize,
@@ -43,12 +45,17 @@ pub struct MemoryPlan {
     pub events: usize,
     /// Streams, watches, waits for a lock and the buffers of connections.
     pub streams: usize,
+    /// The largest request.
     pub request_bytes_max: usize,
+    /// The longest key.
     pub key_bytes_max: usize,
+    /// The largest proposal.
     pub proposal_bytes_max: usize,
     /// One response at a time may exceed `responses`, up to this size.
     pub response_bytes_max: usize,
+    /// The number of watches.
     pub watches_max: usize,
+    /// The number of client connections.
     pub connections_max: usize,
 }
 

@@ -14,7 +14,7 @@ use hstore_core::membership::{Member, Membership};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
-use hstore_storage::store::{ApplyItem, LogRange, Store, StoreConfig};
+use hstore_storage::store::{ApplyItem, LogRange, Store, StoreConfig, StoreLimits};
 
 use crate::env::{
     Duplex, Executor, ExecutorClosed, Executors, Hello, InlineExecutors, Job, PeerAddress,
@@ -103,18 +103,20 @@ pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {
     let snapshots = PathBuf::from("/snapshots");
     disk.create_dir_all(&snapshots).unwrap();
     let setup = StoreConfig {
-        cache_bytes: 64 << 20,
-        recent_bytes_max: 16 << 20,
-        block_bytes: 1000,
-        segment_bytes: 125_000,
-        index_bytes_max: usize::MAX,
+        limits: StoreLimits {
+            cache_bytes: 64 << 20,
+            recent_bytes_max: 16 << 20,
+            block_bytes: 1000,
+            segment_bytes: 125_000,
+            index_bytes_max: usize::MAX,
+        },
         cluster_id: ClusterId(1),
         engines: Arc::new(MemorySource::new()),
         disk,
         snapshots,
         log: LogRange::default(),
     };
-    Arc::new(Store::open_with(setup).unwrap().0)
+    Arc::new(Store::open(setup).unwrap().0)
 }
 
 pub(crate) fn batch(commands: impl IntoIterator<Item = Command>) -> ApplyItem {

@@ -206,7 +206,7 @@ impl Timing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::NodeOptions;
+    use crate::config::NodeConfig;
     use crate::raft::UNHEALTHY_SAMPLES;
 
     fn check(config: &NodeConfig) {
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn stalled_leader_is_replaced_within_five_seconds_by_default() {
         let config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
-        let it = Timing::new(&NodeOptions::for_server(config, None));
+        let it = Timing::new(&config.for_server(None));
         let election = it.after_resignation + it.election_jitter + it.election;
         assert!(it.leader_check + it.commit_stall + election < Duration::from_secs(4));
     }
@@ -290,7 +290,7 @@ mod tests {
     fn each_timer_exceeds_what_it_waits_for() {
         let mut config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
         check(&config);
-        check(&NodeOptions::for_server(config.clone(), None));
+        check(&NodeConfig::for_server(config.clone(), None));
         for election_ms in [20, 100, 400, 500, 1_000, 5_000, 50_000] {
             config.set_election_timeout(Duration::from_millis(election_ms));
             for heartbeats in [2, 10] {

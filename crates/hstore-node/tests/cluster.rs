@@ -44,7 +44,7 @@ use hstore_core::membership::Member;
 use hstore_core::trust::TRUST_BYTES_MAX;
 use hstore_node::{
     Class, Duplex, Env, Executor, ExecutorClosed, Executors, Hello, Identity, Job, Node,
-    NodeConfig, NodeOptions, PeerAddress, StartError, Transport, TransportError, WallClock,
+    NodeConfig, PeerAddress, StartError, Transport, TransportError, WallClock,
 };
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
@@ -209,18 +209,18 @@ impl Host {
         self.start_with(address, |_config| {}).await
     }
 
-    async fn start_with(&self, address: &str, configure: fn(&mut NodeOptions)) -> Node {
+    async fn start_with(&self, address: &str, configure: fn(&mut NodeConfig)) -> Node {
         self.try_start(address, configure).await.unwrap()
     }
 
     async fn try_start(
         &self,
         address: &str,
-        configure: fn(&mut NodeOptions),
+        configure: fn(&mut NodeConfig),
     ) -> Result<Node, StartError> {
         let (name, address) = (self.name.clone(), address.to_owned());
         let config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
-        let mut config = NodeOptions::from(config);
+        let mut config = config;
         config.segment_bytes = 1 << 18;
         if self.network.has_small_segments {
             (config.block_bytes, config.data_segment_bytes) = (1448, 1 << 18);
@@ -237,7 +237,7 @@ impl Host {
             seed: self.name.bytes().map(u64::from).sum(),
             gate: None,
         };
-        let node = Node::start_with(config, env).await?;
+        let node = Node::start(config, env, None).await?;
         self.network
             .nodes
             .lock()
@@ -297,7 +297,7 @@ async fn join_with(
     network: &Arc<Network>,
     leader: &Node,
     index: u8,
-    configure: fn(&mut NodeOptions),
+    configure: fn(&mut NodeConfig),
 ) -> (Host, Node) {
     let name = char::from(b'a' + index).to_string();
     let incarnation = Incarnation((index + 1).into());

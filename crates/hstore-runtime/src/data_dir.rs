@@ -438,7 +438,9 @@ mod tests {
                 data,
                 ..RunningNode::default()
             };
-            self.registry.publish(&node).unwrap();
+            self.registry
+                .publish(&node, hstore_net::local::Details::default())
+                .unwrap();
         }
 
         fn choose(

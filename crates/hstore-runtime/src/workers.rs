@@ -45,7 +45,9 @@ mod tests {
                 node_id,
                 ..RunningNode::default()
             };
-            registry.publish(&node).unwrap();
+            registry
+                .publish(&node, hstore_net::local::Details::default())
+                .unwrap();
             assert_eq!(other_nodes(&registry), expected);
         }
     }

@@ -29,7 +29,7 @@ use crate::disk::memory::MemoryDisk;
 use crate::disk::memory::rng::mix;
 use crate::engine::memory::MemorySource;
 use crate::index::Index;
-use crate::store::{ApplyItem, LogRange, Store, StoreOptions, StoreSetup};
+use crate::store::{ApplyItem, LogRange, Store, StoreConfig, StoreLimits};
 use crate::wal::{LogEntry, Wal, WalOptions};
 
 const VALUE_BYTES: usize = 256;
@@ -268,7 +268,7 @@ fn log_append() -> Work {
 
 fn block_encode() -> Work {
     let mut records: Vec<_> = (0..1024).map(record).collect();
-    let mut packer = Packer::new(StoreOptions::default().block_bytes);
+    let mut packer = Packer::new(StoreLimits::default().block_bytes);
     let mut next = 0;
     repeat(move || {
         let slot = next as usize % records.len();
@@ -280,7 +280,7 @@ fn block_encode() -> Work {
 }
 
 fn full_block() -> PackedBlock {
-    let mut packer = Packer::new(StoreOptions::default().block_bytes);
+    let mut packer = Packer::new(StoreLimits::default().block_bytes);
     let packed = (0..).find_map(|n| packer.push(&record(n)));
     packed.expect("a block eventually fills")
 }
@@ -376,10 +376,10 @@ fn store() -> Store {
     let disk = Arc::new(MemoryDisk::new());
     let snapshots = PathBuf::from("/snapshots");
     disk.create_dir_all(&snapshots).expect(IN_MEMORY);
-    let setup = StoreSetup {
-        options: StoreOptions {
+    let setup = StoreConfig {
+        limits: StoreLimits {
             recent_bytes_max: WRITE_BUFFER_BYTES,
-            ..StoreOptions::default()
+            ..StoreLimits::default()
         },
         cluster_id: ClusterId(1),
         engines: Arc::new(MemorySource::new()),

@@ -87,14 +87,6 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// Returns the name of the encoding from which the text is being converted, if any.
-    pub fn converts_from(&self) -> Option<&'static str> {
-        match &self.state {
-            State::Converting(decoder) => Some(decoder.encoding().name()),
-            _ => None,
-        }
-    }
-
     fn detect(&mut self) -> io::Result<State> {
         let (head, source) = self.source.get_mut().get_mut();
         let head = head.get_mut();

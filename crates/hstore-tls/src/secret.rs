@@ -33,12 +33,7 @@ pub struct SharedSecret {
 
 impl SharedSecret {
     /// Derives the configuration. Ignores surrounding whitespace and a byte order mark.
-    pub fn new(secret: &str) -> Result<SharedSecret, SecurityError> {
-        SharedSecret::with_protocol(secret, &Protocol::default())
-    }
-
-    /// Like [`SharedSecret::new`], with only the versions and cipher suites of `protocol`.
-    pub fn with_protocol(secret: &str, protocol: &Protocol) -> Result<SharedSecret, SecurityError> {
+    pub fn new(secret: &str, protocol: &Protocol) -> Result<SharedSecret, SecurityError> {
         let secret = secret.trim_start_matches('\u{feff}').trim();
         if secret.chars().count() < CHARS_MIN {
             return Err(SecurityError::SecretTooShort(secret.chars().count()));

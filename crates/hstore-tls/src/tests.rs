@@ -151,7 +151,7 @@ async fn rotation_accepts_the_previous_ca_until_it_finishes() {
     let old_peer = dial_peer(&lagging, 1, &rotated).await.unwrap();
     let new_peer = dial_peer(&member(&new, 3), 1, &rotated).await.unwrap();
     let old_user = client(&old, Some(&old.issue_client("u", DAY).unwrap()));
-    for tls in [&old_user, &token.dialer().unwrap()] {
+    for tls in [&old_user, &token.dialer(&Protocol::default()).unwrap()] {
         dial(tls, NODE_NAME, &rotated, Port::Client).await.unwrap();
     }
     assert!(!is_revoked(&rotated, Port::Peer, &old_peer));
@@ -172,7 +172,7 @@ async fn rotation_accepts_the_previous_ca_until_it_finishes() {
 async fn token_connects_only_to_nodes_of_the_pinned_ca() {
     let mut trust = required();
     let (token, _) = trust.create_token(DAY, Vec::new()).unwrap();
-    let pinned = token.dialer().unwrap();
+    let pinned = token.dialer(&Protocol::default()).unwrap();
     dial(&pinned, NODE_NAME, &member(&trust, 1), Port::Peer)
         .await
         .unwrap();
@@ -233,8 +233,8 @@ fn tokens_round_trip_expire_and_can_be_revoked() {
 
 #[tokio::test]
 async fn only_holders_of_the_secret_can_enroll_with_it() {
-    assert!(SharedSecret::new(&SECRET[1..]).is_err());
-    let secret = |text: &str| SharedSecret::new(text).unwrap();
+    assert!(SharedSecret::new(&SECRET[1..], &Protocol::default()).is_err());
+    let secret = |text: &str| SharedSecret::new(text, &Protocol::default()).unwrap();
     let node = Security::new(Protocol::default(), Some(secret(SECRET)));
     let name = crate::secret::SERVER_NAME;
     let same = secret(&format!("{SECRET}\n")).dialer();

@@ -89,12 +89,7 @@ impl JoinToken {
     }
 
     /// Returns a TLS configuration that accepts only nodes of the pinned CA.
-    pub fn dialer(&self) -> Result<Tls, SecurityError> {
-        self.dialer_with(&Protocol::default())
-    }
-
-    /// Like [`JoinToken::dialer`], with only the versions and cipher suites of `protocol`.
-    pub fn dialer_with(&self, protocol: &Protocol) -> Result<Tls, SecurityError> {
+    pub fn dialer(&self, protocol: &Protocol) -> Result<Tls, SecurityError> {
         let verifier = Arc::new(PinVerifier {
             pin: self.pin,
             algorithms: ring::default_provider().signature_verification_algorithms,

@@ -78,7 +78,7 @@ impl Cluster {
             parent: Some(binaries.to_owned()),
             ..FleetConfig::new(system.program(binaries), layout.nodes as u32)
         };
-        let fleet = Fleet::prepare_with_tls(&config, security != Security::Plaintext)?;
+        let fleet = Fleet::prepare(&config, security != Security::Plaintext)?;
         (0..layout.nodes).for_each(|index| fleet.node(index).flags = flags.to_vec());
         if layout.is_delayed {
             // Looking up each connection's origin would add to the startup and recovery times.

@@ -119,10 +119,13 @@ async fn exhaust_descriptors(server: &Path, dir: &Path) -> Result<()> {
 async fn correct_clocks(server: &Path, dir: &Path, shift_s: i64) -> Result<()> {
     let secret = dir.join("secret");
     fs::write(&secret, "s".repeat(32))?;
-    let fleet = Fleet::prepare(&FleetConfig {
-        preload: Some(clock::compile_shim(dir)?),
-        ..FleetConfig::new(server.to_owned(), 3)
-    })?;
+    let fleet = Fleet::prepare(
+        &FleetConfig {
+            preload: Some(clock::compile_shim(dir)?),
+            ..FleetConfig::new(server.to_owned(), 3)
+        },
+        false,
+    )?;
     let start = async |index, shift_s| {
         fleet.node(index).flags = vec![format!("--secret-file={}", secret.display())];
         fleet.node(index).shift_clock(shift_s)?;

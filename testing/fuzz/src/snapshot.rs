@@ -16,7 +16,7 @@ use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::snapshot::{SnapshotReader, SnapshotWriter};
 use hstore_storage::store::{
-    InitialSnapshotWriter, LogRange, NewCluster, Store, StoreError, StoreOptions, StoreSetup,
+    InitialSnapshotWriter, LogRange, NewCluster, Store, StoreConfig, StoreError, StoreLimits,
     inspect,
 };
 
@@ -80,8 +80,8 @@ pub fn run(input: &Input) -> bool {
 fn receive(disk: &Arc<MemoryDisk>, path: &Path) -> Result<(), StoreError> {
     let mut bytes = Vec::new();
     edit_file(&**disk, path, |file| bytes.clone_from(file));
-    let (store, _outcome) = Store::open(StoreSetup {
-        options: StoreOptions::default(),
+    let (store, _outcome) = Store::open(StoreConfig {
+        limits: StoreLimits::default(),
         cluster_id: ClusterId(1),
         engines: Arc::new(MemorySource::new()),
         disk: disk.clone(),

@@ -110,7 +110,7 @@ fn run(options: &RunOptions) -> Result<ExitCode> {
     #[cfg(feature = "planted")]
     if let Some(bug) = options.planted {
         anyhow::ensure!(
-            injected_bugs::set_by_name(bug),
+            injected_bugs::Bug::parse(bug).is_some_and(injected_bugs::Bug::enable),
             "only one bug can be injected per process"
         );
     }

@@ -11,7 +11,12 @@ pub enum Tail {
     /// Exponential, with this mean.
     Exponential(Duration),
     /// Zero, except for `percent` of the samples.
-    Spikes { percent: u32, delay: Duration },
+    Spikes {
+        /// The share of the operations that are delayed.
+        percent: u32,
+        /// The delay of each.
+        delay: Duration,
+    },
 }
 
 impl Tail {

@@ -22,15 +22,7 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 const CONSENSUS_DIR: &str = "crates/hstore-node/src/raft/";
 
 /// The calls of a node that write keys, which only `pipeline/write` may make.
-const KEY_WRITES: [&str; 7] = [
-    "submit",
-    "propose",
-    "change",
-    "change_with",
-    "claim",
-    "proclaim",
-    "resign",
-];
+const KEY_WRITES: [&str; 6] = ["submit", "propose", "change", "claim", "proclaim", "resign"];
 
 /// Code that only works on Linux, has another effect elsewhere, or selects a system.
 const PLATFORM_WORDS: &[&str] = &[

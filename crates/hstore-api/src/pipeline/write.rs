@@ -96,7 +96,7 @@ pub(crate) async fn propose_change(
 ) -> Result<Result<Changed, ChangeFailure>, Status> {
     let audit = call.auditor.map(|it| it.begin_change(change.key.clone()));
     let result = node
-        .change_with(&call.principal, change, id, options, limits, call.deadline)
+        .change(&call.principal, change, id, options, limits, call.deadline)
         .await;
     let result = match result {
         Ok(result) => result.map_err(|refusal| (refusal.code(), status::refused(&refusal))),

@@ -81,7 +81,7 @@ implement!(
             }
             let added = self
                 .node
-                .register_function(&call.principal, &name, module, call.deadline);
+                .add_function(&call.principal, &name, module, call.deadline);
             let added = added.await.map_err(node_error)?;
             added.map_err(|refusal| status::refused(&refusal))?;
             Ok(Response::new(AddFunctionResponse {}))

@@ -1,8 +1,6 @@
 //! hstore's Settings service: changes settings at runtime and reports this node's effective values.
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hstore_core::auth::Principal;
 use hstore_core::error::ErrorCode;

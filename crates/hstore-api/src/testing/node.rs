@@ -23,8 +23,7 @@ use hstore_runtime::SystemClock;
 use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use tokio::net::TcpListener;
-use tokio::time::Instant;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
@@ -173,7 +172,7 @@ async fn api_context_on(
         seed: 1,
         gate: None,
     };
-    let node = Node::start(config, env).await.unwrap();
+    let node = Node::start(config, env, None).await.unwrap();
     let mut state = node.leader_state();
     let elected = state.wait_for(|state| state.leader.is_some());
     drop(timeout(TEST_TIMEOUT, elected).await.unwrap().unwrap());

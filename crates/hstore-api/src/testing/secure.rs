@@ -37,7 +37,7 @@ pub(crate) async fn secure_world(mode: TlsMode) -> SecureWorld {
         api_context_with(|config| config.client_address = address.to_string()).await;
     let node = context.node.clone();
     let trust = Trust::new(mode).unwrap();
-    let secret = SharedSecret::new(&"s".repeat(32)).unwrap();
+    let secret = SharedSecret::new(&"s".repeat(32), &Protocol::default()).unwrap();
     let options = ApiConfig {
         security: Security::new(Protocol::default(), Some(secret)),
         ..ApiConfig::default()

@@ -259,7 +259,7 @@ impl Archive {
     ) -> Result<SnapshotFile, CommandError> {
         let name = snapshot.name;
         let file = if let Some(root) = self.target.directory() {
-            SnapshotFile::open_with(&root.join(name.to_string()), &self.identities)?
+            SnapshotFile::open(&root.join(name.to_string()), &self.identities)?
         } else {
             let file = self.download(snapshot, scratch).await?;
             SnapshotFile::verify(self.describe(name).into(), file, &self.identities)?
@@ -343,13 +343,8 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens a backup, or a snapshot from a data directory.
-    pub fn open(path: &Path) -> Result<SnapshotFile, CommandError> {
-        SnapshotFile::open_with(path, &Identities::default())
-    }
-
-    /// Like [`SnapshotFile::open`], for a file that may be encrypted.
-    pub fn open_with(path: &Path, identities: &Identities) -> Result<SnapshotFile, CommandError> {
+    /// Opens a backup, or a snapshot from a data directory. It may be encrypted.
+    pub fn open(path: &Path, identities: &Identities) -> Result<SnapshotFile, CommandError> {
         let file = OsDisk::new().open(path, OpenMode::Read);
         let file = file.map_err(|error| io_error(path, &error))?;
         SnapshotFile::verify(path.to_owned(), file, identities)

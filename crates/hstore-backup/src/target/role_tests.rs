@@ -46,8 +46,10 @@ async fn write_with(variables: &str) -> Result<String, String> {
         all.split(' ')
             .find_map(|it| Some(it.strip_prefix(&name[4..])?.strip_prefix('=')?.to_owned()))
     };
-    let mut location = S3Location::default();
-    location.bucket = "bucket".to_owned();
+    let location = S3Location {
+        bucket: "bucket".to_owned(),
+        ..S3Location::default()
+    };
     let target = open_bucket(location, &variable).map_err(|it| it.to_string())?;
     target
         .store()

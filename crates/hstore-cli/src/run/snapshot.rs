@@ -247,7 +247,8 @@ impl EtcdAuth {
             let text = new_password(context, "root in etcd").await?;
             let max = password::PASSWORD_BYTES_MAX;
             let too_long = || Failure::Usage(format!("etcd allows passwords of up to {max} bytes"));
-            root_password = Some(password::hash(&text, rand::random()).ok_or_else(too_long)?);
+            root_password =
+                Some(password::hash(&text, password::COST, rand::random()).ok_or_else(too_long)?);
         }
         Ok(EtcdAuth {
             root_password,

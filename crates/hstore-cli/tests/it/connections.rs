@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use hstore_client::NODE_NAME;
-use hstore_client::local::{Registry, RunningNode};
+use hstore_client::local::{Details, Registry, RunningNode};
 use hstore_fake_node::{Ca, FakeNode};
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -56,7 +56,9 @@ impl Home {
             data: self.path("data"),
             ..RunningNode::default()
         };
-        Registry::at(self.path("run")).publish(&record).unwrap();
+        Registry::at(self.path("run"))
+            .publish(&record, Details::default())
+            .unwrap();
         (node, ca)
     }
 

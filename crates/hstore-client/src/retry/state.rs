@@ -38,8 +38,6 @@ pub(crate) struct CallOptions {
     pub(crate) total: Duration,
     /// Limit that applies as long as no node has been reached.
     pub(crate) unreachable: Duration,
-    /// Whether the caller wants [`Error::WithCause`].
-    pub(crate) reports_causes: bool,
 }
 /// The progress of one call across its attempts.
 pub(super) struct RetryState {
@@ -62,7 +60,6 @@ pub(super) struct RetryState {
     /// The last error message from each node.
     failures: BTreeMap<Address, String>,
     last: Option<AttemptError>,
-    reports_causes: bool,
 }
 
 impl RetryState {
@@ -82,7 +79,6 @@ impl RetryState {
             reauths: 0,
             failures: BTreeMap::new(),
             last: None,
-            reports_causes: call_options.reports_causes,
         }
     }
 
@@ -161,18 +157,7 @@ impl RetryState {
                 tried: failure.message,
             };
         }
-        self.error(failure)
-    }
-
-    fn error(&self, failure: AttemptError) -> Error {
-        match failure.cause.filter(|_| self.reports_causes) {
-            Some(cause) => Error::WithCause {
-                code: failure.code,
-                cause,
-                message: failure.message,
-            },
-            None => failure.into_error(),
-        }
+        failure.into_error()
     }
 
     /// Returns the caller's error once time has run out.
@@ -187,10 +172,10 @@ impl RetryState {
         }
         match last {
             Some(failure) if failure.from_node && failure.code != ErrorCode::Timeout => {
-                self.error(failure.clone())
+                failure.clone().into_error()
             }
             Some(failure) if failure.is_tls_failure() && !self.reached => {
-                self.error(failure.clone())
+                failure.clone().into_error()
             }
             Some(failure) if failure.code == ErrorCode::Unreachable => {
                 let tried: Vec<String> = self

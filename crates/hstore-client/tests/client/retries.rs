@@ -40,7 +40,13 @@ fn dead_host() -> (TcpSocket, String) {
 #[tokio::test]
 async fn admin_request_to_a_silent_node_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let node = hstore_client::AdminClient::lazy(listener.local_addr().unwrap(), LONG).unwrap();
+    let node = hstore_client::AdminClient::lazy(
+        listener.local_addr().unwrap(),
+        &listener.local_addr().unwrap().to_string(),
+        None,
+        LONG,
+    )
+    .unwrap();
     // Either the channel's timer or the client's fires first.
     for _ in 0..20 {
         let result = node.remove_member(1, Duration::from_millis(5)).await;

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use hstore_client::ErrorCode::{AuthFailed, TlsFailed};
-use hstore_client::local::{Registry, RunningNode};
+use hstore_client::local::{Details, Registry, RunningNode};
 use hstore_client::{Address, AdminClient, Client, NODE_NAME, Read, Tls};
 use hstore_fake_node::{Ca, FakeNode};
 use tokio::time::{sleep, timeout};
@@ -91,8 +91,8 @@ async fn failed_handshake_names_its_cause_without_retries() {
         );
 
         let address = host.parse().unwrap();
-        let eager = AdminClient::connect_with(address, host, Some(&tls), None).await;
-        let lazy = AdminClient::lazy_with(address, host, Some(&tls), LONG).unwrap();
+        let eager = AdminClient::connect(address, host, Some(&tls), None).await;
+        let lazy = AdminClient::lazy(address, host, Some(&tls), LONG).unwrap();
         for error in [eager.unwrap_err(), lazy.status().await.unwrap_err()] {
             assert_eq!(error.code, code, "{error}");
             assert!(
@@ -156,7 +156,7 @@ async fn admin_client_verifies_the_host_as_written() {
         tls(&ca, Some(&ca.issue("root"))),
     );
     let connect =
-        |host| AdminClient::connect_with(node.address.parse().unwrap(), host, Some(&tls), None);
+        |host| AdminClient::connect(node.address.parse().unwrap(), host, Some(&tls), None);
     connect("db:7").await.unwrap().status().await.unwrap();
     assert_eq!(connect("other").await.unwrap_err().code, AuthFailed);
 }
@@ -173,7 +173,7 @@ async fn local_credentials_are_found_by_address_and_reread_after_renewal() {
         data: dir.path().to_owned(),
         ..RunningNode::default()
     };
-    registry.publish(&record).unwrap();
+    registry.publish(&record, Details::default()).unwrap();
     assert!(registry.any_tls().is_empty());
 
     let write = |name, pem| fs::write(dir.path().join("tls").join(name), pem).unwrap();

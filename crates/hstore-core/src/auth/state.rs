@@ -21,7 +21,7 @@ use super::{
     ROOT_USER, TokenKey,
 };
 use crate::id::AuthRevision;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
 use crate::version::ClusterVersion;
 
@@ -258,7 +258,7 @@ impl Auth {
             Principal::Nobody => return Err(AuthRefusal::UserEmpty),
             Principal::User(identity) => identity,
         };
-        let allow_stale = injected_bugs::is_enabled(Bug::FormerUserTrusted);
+        let allow_stale = Bug::FormerUserTrusted.is_enabled();
         if identity.revision < self.enabled_since && !allow_stale {
             return Err(AuthRefusal::OldRevision);
         }
@@ -494,7 +494,7 @@ impl Auth {
             change(role);
             role.grants = OnceLock::new();
         }
-        if !injected_bugs::is_enabled(Bug::RightsOutliveTheirRole) {
+        if !Bug::RightsOutliveTheirRole.is_enabled() {
             for user in self.users_with_role(name) {
                 self.update_user(&user, |_user| ());
             }

@@ -102,6 +102,7 @@ impl Period {
 /// The log before an entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogEnd {
+    /// The newest position.
     pub position: i64,
     /// The positions up to this one can no longer be selected.
     pub compacted: i64,
@@ -110,6 +111,7 @@ pub struct LogEnd {
 }
 
 impl ClockHistory {
+    /// Returns whether no period is recorded.
     pub fn is_empty(&self) -> bool {
         self.periods.is_empty()
     }

@@ -18,6 +18,7 @@ const REMAINDER_DIVISOR: u64 = 100;
 /// A time to select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeQuery {
+    /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Whether it was counted back from now, and so refers to the current clock.
     pub is_age: bool,
@@ -26,13 +27,16 @@ pub struct TimeQuery {
 /// The first and the last position that may have been current at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidates {
+    /// The earliest position.
     pub first: i64,
+    /// The latest position.
     pub last: i64,
 }
 
 /// Positions whose recorded times are in doubt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doubt {
+    /// The affected positions.
     pub positions: RangeInclusive<i64>,
     /// How far their clock was ahead of the current one, if that is known.
     pub ahead_ms: Option<i64>,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::alarm::{Alarm, AlarmChange, AlarmKind};
 use crate::command::{Command, Operation, Txn};
 use crate::id::NodeId;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::outcome::Refusal;
 
 /// Maximum number of active alarms, far above any real cluster size.
@@ -128,7 +128,7 @@ fn needs_space(command: &Command) -> bool {
         | Command::Put(_) => true,
         Command::PreparedTxn(prepared) => contains_put(&prepared.txn),
         Command::Txn(txn) => contains_put(txn),
-        Command::Delete(_) => injected_bugs::is_enabled(Bug::DeletionsNeedRoom),
+        Command::Delete(_) => Bug::DeletionsNeedRoom.is_enabled(),
         _ => false,
     }
 }

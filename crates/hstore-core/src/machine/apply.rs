@@ -14,7 +14,7 @@ use crate::change::ChangeReply;
 use crate::command::{Command, Proposal, RequestId};
 use crate::functions::SetFunction;
 use crate::id::{LogIndex, Revision};
-use crate::injected_bugs::{self, Bug, ExtensionBug};
+use crate::injected_bugs::Bug;
 use crate::options::SetOption;
 use crate::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use crate::prepared::PreparedTxn;
@@ -306,7 +306,7 @@ impl Machine {
             result = result.map(|_reply| Reply::TooLarge);
         }
         self.entry_work.response_bytes += writer.loaded_bytes();
-        if writer.has_written() || injected_bugs::is_enabled(Bug::EmptyWriteTakesRevision) {
+        if writer.has_written() || Bug::EmptyWriteTakesRevision.is_enabled() {
             self.revision = writer.revision();
         }
         Ok(result)
@@ -405,8 +405,8 @@ impl Machine {
 /// Returns whether an injected bug applies every retry of `command`.
 fn is_applied_twice(command: &Command) -> bool {
     match command {
-        Command::Change(_) => ExtensionBug::ChangeAppliedTwice.is_enabled(),
-        Command::EvaluatedCall(_) => ExtensionBug::FunctionAppliedTwice.is_enabled(),
+        Command::Change(_) => Bug::ChangeAppliedTwice.is_enabled(),
+        Command::EvaluatedCall(_) => Bug::FunctionAppliedTwice.is_enabled(),
         _ => false,
     }
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::{Machine, View};
 use crate::auth::{Access, Auth, AuthRefusal, Principal};
 use crate::command::{Command, Delete, Operation, Put, Txn};
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
 use crate::version::ClusterVersion;
 
@@ -74,7 +74,7 @@ impl<'a, V: View> PermissionChecker<'a, V> {
         if put.lease != 0 && self.checked_leases.insert(put.lease) {
             self.lease_keys(put.lease)?;
         }
-        if put.prev_kv && !injected_bugs::is_enabled(Bug::PreviousNeedsNoRight) {
+        if put.prev_kv && !Bug::PreviousNeedsNoRight.is_enabled() {
             self.auth.check_read(self.principal, &keys)?;
         }
         Ok(())
@@ -112,7 +112,7 @@ impl<'a, V: View> PermissionChecker<'a, V> {
             Operation::Delete(delete) => self.delete(delete),
             Operation::Put(put) => self.put(put),
             Operation::Range(range) => self.auth.check_read(self.principal, &range.keys),
-            Operation::Txn(_) if injected_bugs::is_enabled(Bug::RightsEndAtNesting) => Ok(()),
+            Operation::Txn(_) if Bug::RightsEndAtNesting.is_enabled() => Ok(()),
             Operation::Txn(txn) => self.txn(txn),
         })
     }

@@ -14,7 +14,7 @@ use crate::change::{
 };
 use crate::command::Put;
 use crate::id::Revision;
-use crate::injected_bugs::ExtensionBug;
+use crate::injected_bugs::Bug;
 use crate::outcome::Refusal;
 
 /// The latest write of an evaluated call, which the next call of its chain depends on.
@@ -83,7 +83,7 @@ impl Machine {
 
     /// Returns whether `guard` identifies the value of a key whose mod revision is `current`.
     fn holds(&self, guard: Guard, current: Revision) -> bool {
-        if ExtensionBug::FunctionGuardIgnored.is_enabled() {
+        if Bug::FunctionGuardIgnored.is_enabled() {
             return true;
         }
         if guard.writes == 0 {

@@ -9,7 +9,7 @@ use super::View;
 use super::writer::Writer;
 use crate::command::{Compare, CompareTarget, Relation};
 use crate::id::Revision;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
 use crate::prepared::Verified;
 use crate::record::Meta;
@@ -23,9 +23,7 @@ impl Compare {
     /// Returns whether one record satisfies the comparison.
     pub fn holds_for(&self, meta: &Meta, value: &[u8]) -> bool {
         let ordering = match &self.target {
-            CompareTarget::CreateRevision(n)
-                if *n > 0 && injected_bugs::is_enabled(Bug::FenceNotCompared) =>
-            {
+            CompareTarget::CreateRevision(n) if *n > 0 && Bug::FenceNotCompared.is_enabled() => {
                 return true;
             }
             CompareTarget::CreateRevision(n) => meta.create_revision.0.cmp(n),
@@ -141,7 +139,7 @@ fn first_key<V: View>(writer: &Writer<'_, V>, keys: &KeyRange) -> Option<Bytes> 
 fn satisfies(ordering: Ordering, relation: Relation) -> bool {
     match relation {
         Relation::Equal => ordering.is_eq(),
-        Relation::Greater if injected_bugs::is_enabled(Bug::CompareOffByOne) => ordering.is_ge(),
+        Relation::Greater if Bug::CompareOffByOne.is_enabled() => ordering.is_ge(),
         Relation::Greater => ordering.is_gt(),
         Relation::Less => ordering.is_lt(),
         Relation::NotEqual => ordering.is_ne(),

@@ -24,7 +24,7 @@ use super::View;
 use super::lease_table::{Lease, LeaseTable, Takeover};
 use super::writer::Writer;
 use crate::id::LeaseTime;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::limits::LEASE_TTL_MIN_S;
 use crate::outcome::{LeaseState, Refusal};
 use crate::renewals::{LeaderId, LogRenewals};
@@ -118,7 +118,7 @@ impl Leases {
         if state.ends <= self.now && !self.is_open(lease) {
             return Err(Refusal::LeaseNotFound);
         }
-        if !injected_bugs::is_enabled(Bug::LeaseRenewedInName) {
+        if !Bug::LeaseRenewedInName.is_enabled() {
             self.reset(lease, self.now, self.leader != LeaderId::default());
         }
         Ok(state.ttl)
@@ -183,7 +183,7 @@ impl Leases {
 
     /// Returns the next lease to remove. An open lease delays later ones until it is closed.
     pub(super) fn first_expired(&mut self) -> Option<i64> {
-        let early = if injected_bugs::is_enabled(Bug::LeaseEndsEarly) {
+        let early = if Bug::LeaseEndsEarly.is_enabled() {
             1000
         } else {
             0
@@ -230,7 +230,7 @@ impl Leases {
 
 /// Deletes all keys attached to `lease` and returns their count.
 pub(super) fn delete_keys<V: View>(writer: &mut Writer<'_, V>, lease: i64) -> usize {
-    if injected_bugs::is_enabled(Bug::LeaseKeysStay) {
+    if Bug::LeaseKeysStay.is_enabled() {
         return 0;
     }
     let (mut count, mut from) = (0, Some(Vec::new()));

@@ -9,7 +9,7 @@ use std::num::NonZeroU64;
 
 use super::paged_map::PagedMap;
 use crate::id::LeaseTime;
-use crate::injected_bugs::ExtensionBug;
+use crate::injected_bugs::Bug;
 use crate::outcome::LeaseState;
 
 /// The number of leases that one step of the sweep visits.
@@ -119,8 +119,7 @@ impl LeaseTable {
             return None;
         }
         let first = self.takeovers[self.takeovers.len() - missed];
-        if lease.is_in_window(first.logged_through)
-            && !ExtensionBug::TakeoverIgnoresOpenLeases.is_enabled()
+        if lease.is_in_window(first.logged_through) && !Bug::TakeoverIgnoresOpenLeases.is_enabled()
         {
             lease.state.ends = first.at.after_seconds(lease.state.ttl);
         }

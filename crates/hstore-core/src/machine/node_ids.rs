@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::ReserveNode;
 use crate::id::{Incarnation, LogIndex, NodeId};
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::outcome::Refusal;
 use crate::version::ClusterVersion;
 
@@ -73,9 +73,7 @@ impl NodeIds {
         if let Some(node) = self.by_incarnation.get(&incarnation) {
             return *node;
         }
-        if injected_bugs::is_enabled(Bug::NodeIdReused)
-            && self.by_incarnation.len() > REUSE_BUG_THRESHOLD
-        {
+        if Bug::NodeIdReused.is_enabled() && self.by_incarnation.len() > REUSE_BUG_THRESHOLD {
             return self.last;
         }
         if self.by_incarnation.len() >= NODES_MAX {

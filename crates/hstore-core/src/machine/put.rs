@@ -6,7 +6,7 @@ use super::View;
 use super::writer::Writer;
 use crate::command::Put;
 use crate::id::Revision;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::outcome::{Refusal, Reply};
 use crate::record::Meta;
 
@@ -59,15 +59,16 @@ pub(super) fn put<V: View>(writer: &mut Writer<'_, V>, request: Put) -> Result<R
     } else {
         request.value
     };
-    if injected_bugs::is_enabled(Bug::PreviousShowsNewValue)
+    if Bug::PreviousShowsNewValue.is_enabled()
         && let Some(previous) = &mut loaded
     {
         previous.value = value.clone();
     }
-    let stale = injected_bugs::is_enabled(Bug::VersionNotReset)
+    let stale = Bug::VersionNotReset
+        .is_enabled()
         .then(|| last_live_record(writer, &request.key));
     let mut created = writer.revision();
-    if injected_bugs::is_enabled(Bug::CreateRevisionOffByOne) {
+    if Bug::CreateRevisionOffByOne.is_enabled() {
         created.0 -= 1;
     }
     writer.append(request.key, value, |current| Meta {

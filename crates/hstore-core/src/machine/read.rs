@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::View;
 use super::response_limit::RECORD_BYTES;
 use crate::id::Revision;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
 use crate::outcome::Refusal;
 use crate::range::{Filter, Range, RangeResult, Sort, SortTarget};
@@ -69,7 +69,7 @@ pub fn read<V: View>(
 
 /// Returns the revision to read at, or a refusal if it is not readable.
 pub(super) fn resolve_revision(range: &Range, readable: Readable<'_>) -> Result<Revision, Refusal> {
-    if injected_bugs::is_enabled(Bug::HistoricalReadShowsNewest) {
+    if Bug::HistoricalReadShowsNewest.is_enabled() {
         return Ok(readable.current);
     }
     readable.resolve(range.revision)
@@ -112,7 +112,7 @@ pub(super) fn read_at<V: View>(
         count = view.count(&range.keys, at);
     }
     let (selected, more) = top.finish();
-    if injected_bugs::is_enabled(Bug::CountIsLimited) {
+    if Bug::CountIsLimited.is_enabled() {
         count = selected.len() as u64;
     }
     let without_value = |(key, meta)| Record {
@@ -256,7 +256,7 @@ impl TopN {
     fn finish(mut self) -> (Vec<(Bytes, Meta)>, bool) {
         self.prune();
         let more = self.offered > self.limit
-            || (injected_bugs::is_enabled(Bug::MoreOffByOne) && self.offered == self.limit);
+            || (Bug::MoreOffByOne.is_enabled() && self.offered == self.limit);
         (self.candidates, more)
     }
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::command::RequestId;
 use crate::id::LogIndex;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of sessions. Beyond it the least recently used one is evicted.
@@ -104,7 +104,7 @@ impl Sessions {
         request: RequestId,
         index: LogIndex,
     ) -> Admission {
-        if injected_bugs::is_enabled(Bug::RequestIdIgnored) {
+        if Bug::RequestIdIgnored.is_enabled() {
             return Admission::New;
         }
         if !self.by_key.contains_key(key) {
@@ -133,8 +133,7 @@ impl Sessions {
             let dropped = std::mem::replace(&mut session.outcomes, retained);
             self.bytes -= dropped.values().map(cost).sum::<usize>();
         }
-        if request.sequence < session.answered_below
-            && !injected_bugs::is_enabled(Bug::AnsweredRequestRunsAgain)
+        if request.sequence < session.answered_below && !Bug::AnsweredRequestRunsAgain.is_enabled()
         {
             return Admission::Rejected(Refusal::OutcomeForgotten);
         }

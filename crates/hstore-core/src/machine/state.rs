@@ -22,7 +22,7 @@ use crate::auth::Auth;
 use crate::clock_history::ClockHistory;
 use crate::codec::{DecodeError, FunctionsMessage, TrustMessage, frame, wire};
 use crate::id::{Incarnation, LeaseTime, LogIndex, NodeId, Revision};
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::outcome::LeaseState;
 use crate::renewals::LeaderId;
 use crate::revision_gaps::{Gap, RevisionGaps};
@@ -65,7 +65,7 @@ impl StateCopy {
     /// Encodes the state together with `chunks`.
     pub fn encode(&self, chunks: Vec<Bytes>) -> Bytes {
         let mut leases = Vec::with_capacity(self.lease_count);
-        if !injected_bugs::is_enabled(Bug::LeasesLostInSnapshot) {
+        if !Bug::LeasesLostInSnapshot.is_enabled() {
             leases.extend(self.leases.iter().map(|(id, lease)| wire::Lease {
                 id,
                 ttl: lease.state.ttl,
@@ -74,7 +74,7 @@ impl StateCopy {
                 owner: lease.owner.map_or(0, NonZeroU64::get),
             }));
         }
-        let auth = if injected_bugs::is_enabled(Bug::UsersLostInSnapshot) {
+        let auth = if Bug::UsersLostInSnapshot.is_enabled() {
             wire::Auth::from_core(&Auth::default())
         } else {
             wire::Auth::from_core(&self.auth)
@@ -115,7 +115,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
                 .collect(),
             evicted_up_to: machine.sessions.evicted_up_to.map(|index| index.0),
             sessions: sessions
-                .filter(|_| !injected_bugs::is_enabled(Bug::SessionsLostInSnapshot))
+                .filter(|_| !Bug::SessionsLostInSnapshot.is_enabled())
                 .map(|(key, session)| session_to_wire(key, session))
                 .collect(),
             lease_clock: machine.leases.now.0,
@@ -123,7 +123,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
             alarms: machine
                 .alarms
                 .all()
-                .filter(|_| !injected_bugs::is_enabled(Bug::AlarmsLostInSnapshot))
+                .filter(|_| !Bug::AlarmsLostInSnapshot.is_enabled())
                 .map(wire::Alarm::from)
                 .collect(),
             samples: machine
@@ -140,7 +140,7 @@ pub(super) fn copy(machine: &Machine) -> StateCopy {
                 .collect(),
             learners: machine.nodes.learners.iter().map(|node| node.0).collect(),
             auth: None,
-            settings: if injected_bugs::is_enabled(Bug::SettingsLostInSnapshot) {
+            settings: if Bug::SettingsLostInSnapshot.is_enabled() {
                 None
             } else {
                 wire::Settings::from_core(&machine.settings)
@@ -256,7 +256,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
         compacted,
         gaps: gaps_from_wire(&state.gaps, revision)?,
         auth: Arc::new(wire::Auth::try_into_core(state.auth)?),
-        hash: StateHash::resume(if injected_bugs::is_enabled(Bug::StateHashLostAtStart) {
+        hash: StateHash::resume(if Bug::StateHashLostAtStart.is_enabled() {
             0
         } else {
             state.hash

@@ -9,7 +9,7 @@ use super::lease::Leases;
 use super::response_limit::{LimitedView, RECORD_BYTES, ReadError, ResponseLimit};
 use super::{View, read};
 use crate::id::Revision;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
 use crate::range::{Range, RangeResult};
 use crate::record::{Meta, Position, Record};
@@ -199,7 +199,7 @@ impl<'v, V: View> Writer<'v, V> {
         value: Bytes,
         meta: impl FnOnce(Option<Meta>) -> Meta,
     ) {
-        if injected_bugs::is_enabled(Bug::TxnTakesTwoRevisions) && self.written > 0 {
+        if Bug::TxnTakesTwoRevisions.is_enabled() && self.written > 0 {
             self.revision.0 += 1;
         }
         let (mod_revision, sub) = (self.revision, self.written);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{ChangeSettings, NodeType, SettingChange, SettingKey, SettingValue, SettingsVersion};
 use crate::id::NodeId;
-use crate::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
 use crate::options::{Options, SetOption};
 use crate::outcome::Refusal;
 
@@ -61,7 +61,7 @@ impl Settings {
     /// Returns the node's own setting, falling back to the cluster-wide one.
     pub fn effective(&self, node: NodeId, key: SettingKey) -> Option<&Setting> {
         let (per_node, cluster_wide) = (self.get(Some(node), key), self.get(None, key));
-        if injected_bugs::is_enabled(Bug::SettingsOfNodeOverruled) {
+        if Bug::SettingsOfNodeOverruled.is_enabled() {
             return cluster_wide.or(per_node);
         }
         per_node.or(cluster_wide)
@@ -101,10 +101,10 @@ impl Settings {
     ) -> Result<Settings, Refusal> {
         let version = self.version;
         let is_current = command.expected.is_none_or(|expected| expected == version);
-        if !is_current && !injected_bugs::is_enabled(Bug::SettingsChangeUnseen) {
+        if !is_current && !Bug::SettingsChangeUnseen.is_enabled() {
             return Err(Refusal::SettingsChanged { version });
         }
-        let steps = if injected_bugs::is_enabled(Bug::SettingsChangedTwice) {
+        let steps = if Bug::SettingsChangedTwice.is_enabled() {
             2
         } else {
             1

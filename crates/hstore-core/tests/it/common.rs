@@ -39,6 +39,7 @@ impl Store {
         outcome
     }
 
+    #[expect(clippy::needless_pass_by_value, reason = "callers build it in place")]
     pub(crate) fn propose(&mut self, proposal: Proposal) -> Outcome {
         self.apply_at(self.index + 1, &proposal)
     }

@@ -374,8 +374,8 @@ proptest! {
             let expected = model.apply(index, &command);
             let hash = store.machine.state_hash();
             let logged = proposal(command);
-            let applied = store.apply_at(index, logged.clone());
-            prop_assert_eq!(&copy.apply_at(index, logged), &applied);
+            let applied = store.apply_at(index, &logged.clone());
+            prop_assert_eq!(&copy.apply_at(index, &logged), &applied);
             prop_assert_eq!(applied, expected);
             prop_assert_eq!(store.machine.state_hash(), copy.machine.state_hash());
             prop_assert_ne!(store.machine.state_hash(), hash);

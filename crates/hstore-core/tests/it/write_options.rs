@@ -252,7 +252,7 @@ fn only_a_write_starts_or_extends_a_ttl() {
         ("", set_if("missing", 7)),
         ("", call(increment(1))),
         ("", call(Function::SetIfAbsent(bytes("v")))),
-        ("", delete(one("k"), false).into()),
+        ("", delete(one("k"), false)),
     ] {
         store.send(key, 30, command);
         assert_eq!(

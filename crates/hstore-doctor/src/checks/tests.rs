@@ -446,9 +446,9 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
             facts.nodes[0].trust.get_or_insert_default().version = version;
             let (address, identity) = (
                 "a:1".to_owned(),
-                Err(hstore_client::Error::WithCause {
+                Err(hstore_client::Error::Refused {
                     code: hstore_client::ErrorCode::AuthFailed,
-                    cause: hstore_client::Cause::UnknownCa,
+                    cause: Some(hstore_client::Cause::UnknownCa),
                     message: String::new(),
                 }),
             );

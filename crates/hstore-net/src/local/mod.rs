@@ -203,23 +203,13 @@ impl Registry {
         &self.dir
     }
 
-    /// Writes a node's record, replacing any previous one except for its peers and addresses.
-    pub fn publish(&self, node: &RunningNode) -> io::Result<()> {
-        let details = self.record(node).map(|it| it.details).unwrap_or_default();
-        let details = Details {
-            is_joining: false,
-            ..details
-        };
-        self.publish_with(node, details)
-    }
-
     /// Returns the [`Details::is_joining`] of the node's latest record.
     pub fn is_joining(&self, node: &RunningNode) -> bool {
         self.record(node).is_some_and(|it| it.details.is_joining)
     }
 
-    /// Writes a node's record, replacing all of any previous one.
-    pub fn publish_with(&self, node: &RunningNode, details: Details) -> io::Result<()> {
+    /// Writes a node's record, replacing any previous one.
+    pub fn publish(&self, node: &RunningNode, details: Details) -> io::Result<()> {
         let record = Record {
             node: node.clone(),
             boot_id: platform::boot_id(),

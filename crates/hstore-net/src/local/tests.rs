@@ -25,9 +25,15 @@ fn publishes_and_withdraws_records() {
     let registry = Registry::at(dir.path().join("below"));
     assert_eq!(registry.running(), vec![]);
     let (one, two) = (record("n1", 1), record("n2", 7));
-    registry.publish(&two).expect("published");
-    registry.publish(&one).expect("published");
-    registry.publish(&one).expect("published again");
+    registry
+        .publish(&two, Details::default())
+        .expect("published");
+    registry
+        .publish(&one, Details::default())
+        .expect("published");
+    registry
+        .publish(&one, Details::default())
+        .expect("published again");
     assert_eq!(registry.running(), vec![one.clone(), two.clone()]);
     registry.withdraw(&one).expect("withdrawn");
     registry.withdraw(&one).expect("withdraw is idempotent");
@@ -40,7 +46,9 @@ fn exited_process_is_known_but_not_running() {
     let registry = Registry::at(dir.path().join("below"));
     let mut exited = record("n1", 1);
     exited.process_start += 1; // Simulate PID reuse.
-    registry.publish(&exited).expect("published");
+    registry
+        .publish(&exited, Details::default())
+        .expect("published");
     assert_eq!(registry.known().len(), 1);
     assert_eq!(registry.running(), vec![]);
 }
@@ -50,7 +58,9 @@ fn withdraw_keeps_record_of_another_process() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let registry = Registry::at(dir.path().join("below"));
     let node = record("n1", 1);
-    registry.publish(&node).expect("published");
+    registry
+        .publish(&node, Details::default())
+        .expect("published");
     let previous = RunningNode {
         pid: node.pid + 1,
         ..node.clone()
@@ -64,7 +74,9 @@ fn failed_publication_leaves_no_temporary_file() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let node = record("n1", 1);
     fs::create_dir(dir.path().join(node.file_name())).expect("created");
-    let error = Registry::at(dir.path()).publish(&node).unwrap_err();
+    let error = Registry::at(dir.path())
+        .publish(&node, Details::default())
+        .unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
     assert_eq!(fs::read_dir(&dir).expect("listed").count(), 1);
 }
@@ -74,7 +86,9 @@ fn skips_invalid_files() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let registry = Registry::at(dir.path().join("below"));
     let node = record("n1", 1);
-    registry.publish(&node).expect("published");
+    registry
+        .publish(&node, Details::default())
+        .expect("published");
     fs::write(registry.dir().join("a.json"), b"{\"name\":").expect("written");
     fs::write(registry.dir().join("b.json"), vec![b' '; 70_000]).expect("written");
     fs::write(registry.dir().join("c.txt"), b"{}").expect("written");
@@ -86,17 +100,25 @@ fn world_writable_directory_is_not_trusted() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("create temp dir");
     let registry = Registry::at(dir.path().join("below"));
-    registry.publish(&record("n1", 1)).expect("published");
+    registry
+        .publish(&record("n1", 1), Details::default())
+        .expect("published");
     fs::set_permissions(registry.dir(), fs::Permissions::from_mode(0o777)).expect("set");
     assert_eq!(registry.known(), vec![]);
-    assert!(registry.publish(&record("n2", 2)).is_err());
+    assert!(
+        registry
+            .publish(&record("n2", 2), Details::default())
+            .is_err()
+    );
 }
 
 #[test]
 fn record_of_another_boot_is_known_but_not_running() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let (registry, node) = (Registry::at(dir.path().join("run")), record("n1", 1));
-    registry.publish(&node).expect("published");
+    registry
+        .publish(&node, Details::default())
+        .expect("published");
     let path = registry.dir().join(node.file_name());
     let text = fs::read_to_string(&path).expect("read");
     fs::write(&path, text.replace(&platform::boot_id(), "earlier")).expect("written");
@@ -116,7 +138,9 @@ fn earlier_releases_share_the_runtime_directory() {
         pid: 0,
         ..node.clone()
     };
-    registry.publish(&exited).expect("published");
+    registry
+        .publish(&exited, Details::default())
+        .expect("published");
     let path = registry.dir().join(node.file_name());
     let text = fs::read(&path).expect("read");
     assert_eq!(serde_json::from_slice(&text).ok(), Some(exited));
@@ -128,30 +152,21 @@ fn earlier_releases_share_the_runtime_directory() {
 }
 
 #[test]
-fn restart_keeps_the_recorded_peers() {
-    let dir = tempfile::tempdir().expect("create temp dir");
-    let (registry, node) = (Registry::at(dir.path().join("run")), record("n1", 1));
-    let details = Details {
-        peers: vec!["b:1".to_owned()],
-        ..Details::default()
-    };
-    registry.publish_with(&node, details).expect("published");
-    registry.publish(&node).expect("published");
-    assert_eq!(registry.peers(&node), ["b:1"]);
-}
-
-#[test]
 fn joining_node_comes_last_until_it_is_ready() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let registry = Registry::at(dir.path().join("registry"));
     let (joining, ready) = (record("a", 2), record("z", 1));
-    registry.publish(&ready).expect("published");
+    registry
+        .publish(&ready, Details::default())
+        .expect("published");
     let details = Details {
         is_joining: true,
         ..Details::default()
     };
-    registry.publish_with(&joining, details).expect("published");
+    registry.publish(&joining, details).expect("published");
     assert_eq!(registry.running(), [ready.clone(), joining.clone()]);
-    registry.publish(&joining).expect("published");
+    registry
+        .publish(&joining, Details::default())
+        .expect("published");
     assert_eq!(registry.running(), [joining, ready]);
 }

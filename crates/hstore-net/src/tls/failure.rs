@@ -32,6 +32,7 @@ pub struct Failure {
     pub cause: String,
     /// What to do, as a capitalized sentence without a period.
     pub remedy: &'static str,
+    /// What went wrong.
     pub kind: Cause,
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use hstore_core::alarm::{Alarm, AlarmChange, AlarmKind};
 use hstore_core::command::Command;
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use tokio::time::timeout;
 
 use crate::capacity::{Capacity, Verdict, find_alarm, quota_verdict};
@@ -101,7 +101,7 @@ impl Quota {
         let (me, consensus) = (self.consensus.node(), &self.consensus);
         let own_space = self.capacity.space_report();
         // A full node applies nothing, so its view of the alarms and of the data is stale.
-        if own_space.is_full || injected_bugs::is_enabled(Bug::AlarmOnlyLocal) {
+        if own_space.is_full || Bug::AlarmOnlyLocal.is_enabled() {
             return Vec::new();
         }
         let (notices, membership) = (self.consensus.store().notices(), consensus.membership());
@@ -168,7 +168,7 @@ impl Quota {
                     );
                 }
                 (Verdict::Clear, Some(alarm))
-                    if alarm.automatic && !injected_bugs::is_enabled(Bug::AlarmStays) =>
+                    if alarm.automatic && !Bug::AlarmStays.is_enabled() =>
                 {
                     changes.push(AlarmChange::Clear { kind, node });
                 }

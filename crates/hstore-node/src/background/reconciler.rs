@@ -14,7 +14,7 @@ use std::time::Duration;
 use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, NodeId};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::{Member, Membership};
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, Settings, SettingsVersion};
 use hstore_core::version::ClusterVersion;
@@ -185,7 +185,7 @@ impl Reconciler {
             return;
         }
         match drift {
-            Drift::Type(..) if injected_bugs::is_enabled(Bug::SettingsWishForgotten) => {}
+            Drift::Type(..) if Bug::SettingsWishForgotten.is_enabled() => {}
             Drift::Type(node, kind) => {
                 let change = self.parts.members.set_type(node, kind);
                 // The next pass checks the result.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::command::{Command, GrantLease, Operation, Txn};
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::{Refusal, Reply};
 use hstore_core::range::{Filter, Range, Sort, SortTarget};
@@ -137,7 +137,7 @@ impl Waiter {
             };
             // Retrying here would multiply the proposals of a user who is over a limit.
             let can_retry = (is_transient(&error) || error == NodeError::OutcomeUnknown)
-                && error != NodeError::from_refusal(&Refusal::UserLeaseLimit);
+                && error != NodeError::from(Refusal::UserLeaseLimit);
             is_certain &= error.code().definitely_not_applied();
             let give_up = Instant::now() + RETRY_DELAY >= until || result_tx.is_closed();
             if give_up || !can_retry || (self.needs_leader && error == NodeError::NoQuorum) {
@@ -246,7 +246,7 @@ impl Waiter {
                 Position::Gone => return Err(ClaimError::Lost),
                 Position::Behind(predecessor, revision) => {
                     self.wait_for_deletion(entry, predecessor, revision).await?;
-                    if injected_bugs::is_enabled(Bug::WaiterBelievesItsTurn) {
+                    if Bug::WaiterBelievesItsTurn.is_enabled() {
                         return Ok(self.shared.header(revision.next()));
                     }
                     // This node now has the claim's key, so any revision in which that is the oldest
@@ -298,7 +298,7 @@ impl Waiter {
         let own = records
             .next()
             .filter(|record| record.key == entry.key && record.meta.create_revision == entry.token);
-        if injected_bugs::is_enabled(Bug::LockGrantedWithoutItsKey) && found_count == 0 {
+        if Bug::LockGrantedWithoutItsKey.is_enabled() && found_count == 0 {
             return Ok(Position::First(header));
         }
         Ok(match (own, records.next()) {
@@ -317,7 +317,7 @@ impl Waiter {
         revision: Revision,
     ) -> Result<(), ClaimError> {
         let mut stream = self.shared.watch()?;
-        let predecessor = if injected_bugs::is_enabled(Bug::WaiterWatchesItself) {
+        let predecessor = if Bug::WaiterWatchesItself.is_enabled() {
             entry.key.clone()
         } else {
             predecessor

@@ -1,7 +1,7 @@
 //! The reasons for which a replica is fenced.
 
 use hstore_core::id::LogIndex;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Cause {
@@ -37,7 +37,7 @@ impl Cause {
             Cause::LeaderLacksEntry(_)
             | Cause::OtherHistory(_)
             | Cause::Outvoted(_)
-            | Cause::Remembered => ExtensionBug::OnlyCopyDeleted.is_enabled(),
+            | Cause::Remembered => Bug::OnlyCopyDeleted.is_enabled(),
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use hstore_core::id::LeaseTime;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::machine::Machine;
 use hstore_core::renewals::{LeaderId, LogRenewals};
 
@@ -88,7 +88,7 @@ impl Unlogged {
     /// Forgets the renewals of the latest command, which was applied.
     pub(super) fn on_logged(&mut self) {
         self.logging.clear();
-        if ExtensionBug::RenewalDroppedWhileLogging.is_enabled() {
+        if Bug::RenewalDroppedWhileLogging.is_enabled() {
             self.recent.clear();
         }
     }

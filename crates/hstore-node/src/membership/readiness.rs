@@ -6,7 +6,7 @@
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
@@ -22,8 +22,7 @@ const UNREPORTED_LAG_MAX: u64 = 128;
 impl Members {
     /// Returns whether this node has caught up.
     pub(crate) fn is_caught_up(&self) -> bool {
-        *self.caught_up_until.lock() > Some(Instant::now())
-            || ExtensionBug::LaggingMemberCounts.is_enabled()
+        *self.caught_up_until.lock() > Some(Instant::now()) || Bug::LaggingMemberCounts.is_enabled()
     }
 
     /// Records the result of a test. It expires, in case this process is paused.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leader::Members;
 use super::op::{LeaderOp, OpError, OpReply};
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::error::NodeError;
 use crate::peer::wire::{IndexWire, decode_progress};
 use crate::peer::{CallError, RpcClient, decode, kind};
@@ -29,7 +29,7 @@ const WAITING_DELAY: Duration = Duration::from_millis(200);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(crate) struct LeaderRouter {
-    pub(crate) config: Arc<NodeOptions>,
+    pub(crate) config: Arc<NodeConfig>,
     pub(crate) consensus: Consensus,
     pub(crate) members: Arc<Members>,
     pub(crate) rpc: RpcClient,

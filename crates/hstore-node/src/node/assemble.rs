@@ -10,7 +10,7 @@ use super::concurrency::CLAIMS_MAX;
 use super::peer_server::SESSIONS_MAX;
 use crate::background::checkpoints::Checkpoints;
 use crate::capacity::Capacity;
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::env::{Env, ReadPool};
 use crate::identity::Identity;
 use crate::lease::{self, RenewalRounds, Renewer};
@@ -39,7 +39,7 @@ const POOLED_READS_MAX: usize = 64;
 
 /// The parts that exist once the replica is open.
 pub(super) struct Foundation {
-    pub(super) config: Arc<NodeOptions>,
+    pub(super) config: Arc<NodeConfig>,
     pub(super) env: Env,
     pub(super) identity: Identity,
     pub(super) shutdown: Shutdown,

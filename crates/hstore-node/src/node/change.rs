@@ -29,20 +29,6 @@ impl Node {
         principal: &Principal,
         change: Change,
         request: Option<RequestId>,
-        limits: &Limits,
-        deadline: Instant,
-    ) -> Result<(Header, Result<Changed, ChangeFailure>), NodeError> {
-        let options = WriteOptions::default();
-        let changed = self.change_with(principal, change, request, options, limits, deadline);
-        changed.await?.map_err(refused)
-    }
-
-    /// Like [`Node::change`], but takes options, and returns a refusal of the state machine as such.
-    pub async fn change_with(
-        &self,
-        principal: &Principal,
-        change: Change,
-        request: Option<RequestId>,
         options: WriteOptions,
         limits: &Limits,
         deadline: Instant,
@@ -79,21 +65,9 @@ impl Node {
         }
     }
 
-    /// Like [`Node::register_function`], but reports a refusal as an error.
-    pub async fn add_function(
-        &self,
-        principal: &Principal,
-        name: &str,
-        module: Bytes,
-        deadline: Instant,
-    ) -> Result<u64, NodeError> {
-        let registered = self.register_function(principal, name, module, deadline);
-        registered.await?.map_err(refused)
-    }
-
     /// Checks a WebAssembly module and registers it, replacing any function of that name. Returns
     /// the function's version. The principal needs the root role.
-    pub async fn register_function(
+    pub async fn add_function(
         &self,
         principal: &Principal,
         name: &str,
@@ -180,6 +154,6 @@ fn check_name(name: &str) -> Result<(), NodeError> {
 fn refused(refusal: Refusal) -> NodeError {
     match refusal {
         Refusal::Auth(refusal) => NodeError::Denied(refusal),
-        refusal => NodeError::from_refusal(&refusal),
+        refusal => refusal.into(),
     }
 }

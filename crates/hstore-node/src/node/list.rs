@@ -42,7 +42,9 @@ const BATCH_TIMEOUT: Duration = Duration::from_mins(1);
 /// The result of a range read, which is consumed in order.
 #[derive(Debug)]
 pub struct List {
+    /// Whether the limit has left out keys.
     pub more: bool,
+    /// The number of keys in the range.
     pub count: u64,
     /// Each record with the size of its value. An omitted value is empty.
     records: VecDeque<(Record, usize)>,

@@ -10,7 +10,7 @@ use hstore_core::auth::Principal;
 use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::Membership;
 use hstore_core::options::{ChangeOptions, OPTIONS_MAX, Options, SetOption};
 use hstore_core::outcome::Reply;
@@ -50,7 +50,7 @@ impl Node {
 
     /// Reads the settings linearizably.
     pub async fn read_settings(&self, deadline: Instant) -> Result<Arc<Settings>, NodeError> {
-        if !injected_bugs::is_enabled(Bug::SettingsReadHere) {
+        if !Bug::SettingsReadHere.is_enabled() {
             self.caught_up(deadline).await?;
         }
         Ok(self.settings())

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use hstore_core::id::LogIndex;
-use hstore_core::options::Options;
 use hstore_core::peer_url::host_port;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
@@ -14,7 +13,7 @@ use super::Node;
 use super::assemble::{Foundation, assemble};
 use super::stop::close;
 use super::tasks::{Startup, spawn_all};
-use crate::config::{NodeConfig, NodeOptions};
+use crate::config::NodeConfig;
 use crate::damage::{Cause, History, file};
 use crate::env::{Env, Executor};
 use crate::error::{NodeError, StartError, StopReason};
@@ -23,7 +22,7 @@ use crate::metadata_files::MetadataFiles;
 use crate::peer::{Directory, RpcClient};
 use crate::raft::{ApplyHold, ConsensusBuilder, Fence, Lineage, Storage, recover};
 use crate::repair::replacement::{self, Progress};
-use crate::repair::{self, ConfigSource, RepairConfig};
+use crate::repair::{self, RepairConfigSource};
 use crate::rollback_window::RollbackWindow;
 use crate::runtime::{Shutdown, Tasks};
 use crate::shared::Shared;
@@ -33,27 +32,18 @@ use crate::sync::Mutex;
 impl Node {
     /// Starts a node from a data directory that has an identity. At stage `Founding` it bootstraps
     /// its cluster; at stage `Joining` it waits to be added by a member.
-    pub async fn start(config: NodeConfig, env: Env) -> Result<Node, StartError> {
-        Node::start_with(config.into(), env).await
-    }
-
-    /// Like [`Node::start`], with all options.
-    pub async fn start_with(options: NodeOptions, env: Env) -> Result<Node, StartError> {
-        let shared = start_boxed(options, env, None).await?;
-        Ok(Node { shared })
-    }
-
-    /// Starts a node with all of its tasks, for a caller that restarts it after a
-    /// [`Halt`](crate::Halt). Self-repair uses `repair_config` of the cluster's current options.
     ///
-    /// The server and the simulators start their nodes with this function. A task that a server's
-    /// node needs belongs here and not in the server, where no simulation would run it.
-    pub async fn start_supervised(
-        options: NodeOptions,
+    /// With `self_repair`, the node repairs itself, and the caller must restart it after a
+    /// [`Halt`](crate::Halt).
+    ///
+    /// A task that a server's node needs belongs here and not in the server, where no simulation
+    /// would run it.
+    pub async fn start(
+        config: NodeConfig,
         env: Env,
-        repair_config: impl Fn(&Options) -> RepairConfig + Send + 'static,
+        self_repair: Option<RepairConfigSource>,
     ) -> Result<Node, StartError> {
-        let shared = start_boxed(options, env, Some(Box::new(repair_config))).await?;
+        let shared = start_boxed(config, env, self_repair).await?;
         Ok(Node { shared })
     }
 
@@ -86,17 +76,17 @@ impl Node {
 /// node's tasks and openraft. Erasing its type compiles them once, in this crate.
 #[inline(never)]
 fn start_boxed(
-    config: NodeOptions,
+    config: NodeConfig,
     env: Env,
-    repair_config: Option<ConfigSource>,
+    repair_config: Option<RepairConfigSource>,
 ) -> Pin<Box<dyn Future<Output = Result<Arc<Shared>, StartError>> + Send>> {
     Box::pin(start(config, env, repair_config))
 }
 
 async fn start(
-    config: NodeOptions,
+    config: NodeConfig,
     env: Env,
-    repair_config: Option<ConfigSource>,
+    repair_config: Option<RepairConfigSource>,
 ) -> Result<Arc<Shared>, StartError> {
     validate_config(&config)?;
     let identity_executor = env.lanes.lane("identity");
@@ -240,7 +230,7 @@ fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
 }
 
 async fn open_directory(
-    config: &NodeOptions,
+    config: &NodeConfig,
     env: &Env,
     executor: &Executor,
 ) -> Result<(Identity, Progress, History, Storage), StartError> {

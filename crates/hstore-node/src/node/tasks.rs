@@ -28,7 +28,7 @@ use crate::env::Executor;
 use crate::metadata_files::save_lineage;
 use crate::raft::Lineage;
 use crate::repair::replacement::Progress;
-use crate::repair::{self, ConfigSource, SpareLearner};
+use crate::repair::{self, RepairConfigSource, SpareLearner};
 use crate::shared::Shared;
 use crate::status::{LeaderState, Recovered};
 use crate::watch::{catch_up, run_tail};
@@ -48,7 +48,7 @@ pub(super) struct Startup {
     pub(super) replacement: Progress,
     /// False if an earlier member at this address may have applied entries that the log lacks.
     pub(super) trusts_log: bool,
-    pub(super) repair_config: Option<ConfigSource>,
+    pub(super) repair_config: Option<RepairConfigSource>,
 }
 
 pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {

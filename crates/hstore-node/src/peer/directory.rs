@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, NodeId};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_core::topology::Topology;
@@ -364,7 +364,7 @@ impl Directory {
         let latest = state.members.get(&hello.from);
         if let Some(member) = latest.or_else(|| state.applied.members.get(&hello.from)) {
             let same = member.incarnation == hello.incarnation;
-            if !same && !injected_bugs::is_enabled(Bug::IncarnationNotChecked) {
+            if !same && !Bug::IncarnationNotChecked.is_enabled() {
                 return Err(AcceptError::OtherIncarnation(hello.from));
             }
             return Ok(());

@@ -4,7 +4,7 @@
 //! (`raft::state_machine`). A failure states whether the write may still be applied.
 
 use hstore_core::change::ChangeReply;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::outcome::{Outcome, Refusal, Reply};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -36,9 +36,7 @@ impl Queued {
         };
         result.map_err(|failure| match failure {
             Failure::NoQuorum | Failure::NotLeader => NodeError::NoQuorum,
-            Failure::Unknown if injected_bugs::is_enabled(Bug::UnknownToldAsFailed) => {
-                NodeError::NoQuorum
-            }
+            Failure::Unknown if Bug::UnknownToldAsFailed.is_enabled() => NodeError::NoQuorum,
             Failure::Unknown => NodeError::OutcomeUnknown,
         })
     }
@@ -62,8 +60,7 @@ impl PendingProposal {
     /// Handles an attempt that may be in a log. Returns the proposal if this node can safely retry
     /// it, and otherwise fails it with an unknown outcome.
     pub(super) fn retry_or_fail(mut self) -> Option<PendingProposal> {
-        let idempotent =
-            self.idempotent || injected_bugs::is_enabled(Bug::ProposedAgainWithoutRequestId);
+        let idempotent = self.idempotent || Bug::ProposedAgainWithoutRequestId.is_enabled();
         if idempotent && !self.is_from_peer() {
             self.in_doubt = true;
             return Some(self);

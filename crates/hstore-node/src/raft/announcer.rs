@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use openraft::raft::LogProgress;
 use tokio::time::Instant;
 
@@ -139,7 +139,7 @@ impl Announcer {
     /// must have no backlog.
     pub(super) fn next(&mut self) -> Option<RaftLogId> {
         let synced = self.progress_if_due()?.get()?;
-        let id = if ExtensionBug::UnsyncedEntryAnnounced.is_enabled() {
+        let id = if Bug::UnsyncedEntryAnnounced.is_enabled() {
             self.sent
         } else {
             // Under this vote, both IDs are from the same log.

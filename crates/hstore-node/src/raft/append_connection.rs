@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{mpsc, watch};
 
@@ -119,7 +119,7 @@ impl AppendConnection {
         let response = wire::decode_append_result(&frame);
         let response = response.ok_or_else(|| network_error("malformed append response"))?;
         self.accepts_fragments =
-            Some(response.accepts_fragments && !ExtensionBug::AppendsIgnoreBandwidth.is_enabled());
+            Some(response.accepts_fragments && !Bug::AppendsIgnoreBandwidth.is_enabled());
         Ok(Event::Response(response))
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::version::ClusterVersion;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -44,7 +44,7 @@ impl Consensus {
                 leader,
                 mut follower,
             } = *synced.borrow_and_update();
-            if ExtensionBug::FollowerCommitsUnsynced.is_enabled() {
+            if Bug::FollowerCommitsUnsynced.is_enabled() {
                 follower = leader.map(|(_vote, id)| id);
             }
             if let Some(((vote, announced), acknowledged)) = leader.zip(follower) {
@@ -58,8 +58,7 @@ impl Consensus {
 
     async fn commit(&self, vote: Vote, id: RaftLogId) {
         // An entry of an earlier term can be replaced although a majority has it (Ongaro, 3.6.2).
-        if id.leader_id != vote.leader_id && !ExtensionBug::FollowerCommitsEarlierTerm.is_enabled()
-        {
+        if id.leader_id != vote.leader_id && !Bug::FollowerCommitsEarlierTerm.is_enabled() {
             return;
         }
         let pair = [self.node, NodeId(vote.leader_id.node_id)];
@@ -85,5 +84,5 @@ impl Consensus {
 
 fn can_commit(membership: &StoredMembership, pair: [NodeId; 2]) -> bool {
     is_quorum(membership.membership().get_joint_config(), &pair)
-        || ExtensionBug::FollowerCommitsWithoutQuorum.is_enabled()
+        || Bug::FollowerCommitsWithoutQuorum.is_enabled()
 }

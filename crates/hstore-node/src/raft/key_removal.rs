@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_storage::snapshot;
 use hstore_storage::store::{
-    LogRange, Store, StoreConfig, StoreError, StoreFault, StoreOptions, StoreSetup, remove_secrets,
+    LogRange, Store, StoreConfig, StoreError, StoreFault, StoreLimits, remove_secrets,
 };
 use hstore_storage::wal::{Salvage, Wal, WalOptions};
 
@@ -26,15 +26,14 @@ const SEGMENT_BYTES: u32 = 64 << 10;
 pub fn remove_keys(target: ReplayTarget) -> Result<(), ReplayError> {
     let wal_dir = target.data_dir.join("wal");
     let cluster_id = Store::cluster_of(&*target.engines);
-    let setup: StoreConfig = StoreSetup {
-        options: StoreOptions::default(),
+    let setup = StoreConfig {
+        limits: StoreLimits::default(),
         cluster_id: cluster_id.unwrap_or(target.cluster_id),
         engines: target.engines,
         disk: target.disk,
         snapshots: target.data_dir.join("snapshots"),
         log: LogRange::default(),
-    }
-    .into();
+    };
     let disk = &setup.disk;
 
     // A follower applies entries before it has synced them, so the store may be ahead of the log.

@@ -1,7 +1,7 @@
 //! Compares the leader's log with this node's, and fences this node if they have diverged.
 
 use hstore_core::id::LogId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 
@@ -40,10 +40,7 @@ impl Consensus {
 
     /// Fences this node unless its leader's lineage continues its own, and otherwise adopts that.
     pub(super) fn check_leader_lineage(&self, vote: Vote, theirs: &[Tenure]) {
-        if theirs.is_empty()
-            || !self.is_newest(vote)
-            || ExtensionBug::HistoryNotCompared.is_enabled()
-        {
+        if theirs.is_empty() || !self.is_newest(vote) || Bug::HistoryNotCompared.is_enabled() {
             return;
         }
         let (lineage, last) = (&self.log.lineage, self.log.bounds().1.map(raft_log_id));

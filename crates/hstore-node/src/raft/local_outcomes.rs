@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hstore_core::id::LogId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::outcome::Outcome;
 use tokio::sync::oneshot;
 
@@ -34,8 +34,7 @@ impl LocalOutcomes {
         let mut waiting = self.0.lock();
         loop {
             let (id, subscriber) = waiting.pop_front_if(|(id, _)| id.index <= applied.index)?;
-            if id == applied
-                || id.index == applied.index && ExtensionBug::OutcomeMatchedByIndex.is_enabled()
+            if id == applied || id.index == applied.index && Bug::OutcomeMatchedByIndex.is_enabled()
             {
                 return Some(subscriber);
             }

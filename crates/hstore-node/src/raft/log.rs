@@ -17,11 +17,10 @@ use futures::{Stream, StreamExt, TryStreamExt as _, stream};
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_storage::wal::{LogEntry, Recovered, WalError, WalReader};
-use openraft::EntryPayload;
-use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
@@ -477,7 +476,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let saved = self.vote.lock().map(|it| it.leader_id);
         self.check(saved <= Some(vote.leader_id), "the vote would go back")?;
-        if injected_bugs::is_enabled(Bug::VoteNotPersisted) {
+        if Bug::VoteNotPersisted.is_enabled() {
             // The vote is kept only in memory.
         } else if saved == Some(vote.leader_id) {
             // The candidate of the durable vote has won. Votes are ordered by term and candidate

@@ -19,7 +19,7 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex};
-use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
+use hstore_core::injected_bugs::Bug;
 use hstore_storage::wal::{LogEntry, Wal, WalError, WalStats};
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
@@ -122,7 +122,7 @@ impl LogWriter {
         let is_deferred = queue.deferred.as_ref().is_some_and(|deferred| {
             !entries.is_empty() && entries.iter().all(|entry| deferred.contains(&entry.id))
         });
-        if is_deferred && ExtensionBug::DeferredEntryAcknowledged.is_enabled() {
+        if is_deferred && Bug::DeferredEntryAcknowledged.is_enabled() {
             done.io_completed(Ok(()));
             return queue
                 .waiting
@@ -422,11 +422,10 @@ fn last_appended(changes: &[Change]) -> Option<LogIndex> {
 /// Returns whether an injected bug leaves these changes unsynced until a later sync.
 fn bug_skips_sync(changes: &[Change]) -> bool {
     let mut changes = changes.iter();
-    if injected_bugs::is_enabled(Bug::AcknowledgedBeforeSync) {
+    if Bug::AcknowledgedBeforeSync.is_enabled() {
         return changes.all(|change| matches!(change, Change::Append(..)));
     }
-    injected_bugs::is_enabled(Bug::VoteNotSynced)
-        && changes.all(|change| matches!(change, Change::Vote(..)))
+    Bug::VoteNotSynced.is_enabled() && changes.all(|change| matches!(change, Change::Vote(..)))
 }
 
 /// Maps a WAL error to its stable error code.

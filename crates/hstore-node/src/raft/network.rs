@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::Member;
 use openraft::OptionalSend;
 use openraft::alias::WatchReceiverOf;
@@ -342,7 +342,7 @@ where
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if ExtensionBug::AppendsIgnoreBandwidth.is_enabled() {
+        if Bug::AppendsIgnoreBandwidth.is_enabled() {
             return Some(self.in_flight.oldest()? + self.client.network.append_timeout());
         }
         Some(self.waiting_since? + self.timeout())

@@ -23,7 +23,7 @@ use super::reply_budget::ReplyBudget;
 use super::snapshot::SnapshotFiles;
 use super::state_machine::{OpenRaft, StateMachine};
 use crate::cluster_time::ClusterClock;
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::env::{Env, Executor};
 use crate::error::StartError;
 use crate::identity::Identity;
@@ -34,7 +34,7 @@ use crate::trace::Timeline;
 
 /// The inputs for opening a replica.
 pub(crate) struct ConsensusBuilder<'a> {
-    pub(crate) config: &'a NodeOptions,
+    pub(crate) config: &'a NodeConfig,
     pub(crate) env: &'a Env,
     pub(crate) identity: &'a Identity,
     pub(crate) flusher: Executor,

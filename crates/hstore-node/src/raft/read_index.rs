@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
-use hstore_core::injected_bugs::{self, Bug, ExtensionBug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::renewals::LeaderId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -68,11 +68,10 @@ impl View {
     pub(crate) fn is_quorum(&self, nodes: &[NodeId]) -> bool {
         let configs = self.membership.membership().get_joint_config();
         let distinct = || BTreeSet::from_iter(nodes).len();
-        if ExtensionBug::LearnerCountsTowardQuorum.is_enabled() {
+        if Bug::LearnerCountsTowardQuorum.is_enabled() {
             return configs.iter().all(|voters| 2 * distinct() > voters.len());
         }
-        is_quorum(configs, nodes)
-            || injected_bugs::is_enabled(Bug::TwoAreAlwaysQuorum) && distinct() > 1
+        is_quorum(configs, nodes) || Bug::TwoAreAlwaysQuorum.is_enabled() && distinct() > 1
     }
 }
 
@@ -148,7 +147,7 @@ impl Consensus {
         // A follower may have committed an announced entry, and acknowledged it to a client.
         if let Some(announced) = self.announcements.highest()
             && announced > committed
-            && !ExtensionBug::ReadMissesFollowerCommit.is_enabled()
+            && !Bug::ReadMissesFollowerCommit.is_enabled()
         {
             index = announced.index;
             if self.announcements.is_stalled.load(Relaxed)
@@ -185,7 +184,7 @@ impl Consensus {
         };
         let followers = self.announcements.followers_beyond(committed);
         let ends = join_all(followers.into_iter().map(ask)).await;
-        if ExtensionBug::SilentFollowerIgnored.is_enabled() {
+        if Bug::SilentFollowerIgnored.is_enabled() {
             return ends.into_iter().flatten().max().or(Some(LogIndex(0)));
         }
         ends.into_iter()

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::Membership;
 use hstore_core::version::ClusterVersion;
 use hstore_storage::disk::io_code;
@@ -21,13 +21,13 @@ use hstore_storage::disk::memory::MemoryDisk;
 use hstore_storage::engine::memory::MemorySource;
 use hstore_storage::scrub::keep_copy;
 use hstore_storage::snapshot::{self, Newest, SnapshotHeader};
-use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreError};
+use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreError, StoreLimits};
 use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
 use super::codec::{decode_vote, encode_vote};
 use super::log_writer::wal_code;
 use super::types::{Vote, raft_log_id};
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};
 use crate::env::Env;
 use crate::error::StartError;
@@ -71,7 +71,7 @@ enum FoundLog {
 }
 
 struct Recovery<'a> {
-    config: &'a NodeOptions,
+    config: &'a NodeConfig,
     identity: &'a Identity,
     setup: StoreConfig,
     options: WalOptions,
@@ -81,7 +81,7 @@ struct Recovery<'a> {
 
 /// Opens a data directory. Fails with `Corrupt` if its damage needs an operator.
 pub(crate) fn recover(
-    config: &NodeOptions,
+    config: &NodeConfig,
     env: &Env,
     identity: &Identity,
     history: &mut History,
@@ -109,16 +109,18 @@ pub(crate) fn recover(
 }
 
 impl<'a> Recovery<'a> {
-    fn new(config: &'a NodeOptions, env: &Env, identity: &'a Identity) -> Recovery<'a> {
+    fn new(config: &'a NodeConfig, env: &Env, identity: &'a Identity) -> Recovery<'a> {
         Recovery {
             config,
             identity,
             setup: StoreConfig {
-                cache_bytes: config.cache_bytes,
-                recent_bytes_max: config.recent_bytes_max,
-                block_bytes: config.block_bytes,
-                segment_bytes: config.data_segment_bytes,
-                index_bytes_max: config.index_bytes_max,
+                limits: StoreLimits {
+                    cache_bytes: config.cache_bytes,
+                    recent_bytes_max: config.recent_bytes_max,
+                    block_bytes: config.block_bytes,
+                    segment_bytes: config.data_segment_bytes,
+                    index_bytes_max: config.index_bytes_max,
+                },
                 cluster_id: identity.cluster,
                 engines: env.engine.clone(),
                 disk: env.disk.clone(),
@@ -238,7 +240,7 @@ impl<'a> Recovery<'a> {
             .max();
         let closed = Store::closed_at(&self.setup).map_err(store_error)?;
         let watermark =
-            Store::watermark(&self.setup).filter(|_| !ExtensionBug::LostTailIgnored.is_enabled());
+            Store::watermark(&self.setup).filter(|_| !Bug::LostTailIgnored.is_enabled());
         let lost = watermark
             .max(closed.map(|id| id.index))
             .filter(|index| Some(*index) > end);
@@ -308,7 +310,7 @@ impl<'a> Recovery<'a> {
             purged: recovered.purged,
             last: recovered.last.map(unbounded),
         };
-        let (store, opened) = Store::open_with(self.setup.clone()).map_err(store_error)?;
+        let (store, opened) = Store::open(self.setup.clone()).map_err(store_error)?;
         match opened {
             OpenOutcome::Empty => tracing::debug!("created a new store"),
             OpenOutcome::Reused => tracing::debug!("opened the existing store"),

@@ -23,8 +23,8 @@ use hstore_storage::disk::Disk;
 use hstore_storage::engine::EngineSource;
 use hstore_storage::snapshot::{SnapshotHeader, SnapshotReader};
 use hstore_storage::store::{
-    ApplyItem, LogRange, NewCluster, Progress, Store, StoreError, StoreFault, StoreOptions,
-    StoreSetup,
+    ApplyItem, LogRange, NewCluster, Progress, Store, StoreConfig, StoreError, StoreFault,
+    StoreLimits,
 };
 use hstore_storage::wal::{LogEntry, Wal, WalError, WalOptions};
 
@@ -61,8 +61,8 @@ impl Replay {
         base: Option<SnapshotReader>,
         progress: &dyn Fn(u64),
     ) -> Result<Replay, ReplayError> {
-        let setup = StoreSetup {
-            options: StoreOptions::default(),
+        let setup = StoreConfig {
+            limits: StoreLimits::default(),
             cluster_id: target.cluster_id,
             engines: target.engines.clone(),
             disk: target.disk.clone(),
@@ -114,7 +114,7 @@ impl Replay {
                 }
                 match until.map(|last| (Batch::decode(bytes.clone()), last)) {
                     Some((Ok(batch), last)) => {
-                        return Ok(self.store.apply_stamped_until(
+                        return Ok(self.store.apply_until(
                             id,
                             batch,
                             Batch::times(&bytes),

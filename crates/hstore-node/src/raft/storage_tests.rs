@@ -113,8 +113,7 @@ impl Builder {
             segment_bytes: 64 * 1024,
             log_tail_bytes_max: 4 * 1024,
             ..NodeConfig::new(dir.into(), String::new(), String::new(), String::new())
-        }
-        .into();
+        };
         let env = Env {
             transport: Arc::new(DialFn(|| unreachable!("storage opens no connections"))),
             disk: Arc::new(self.disk.clone()),

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::version::ClusterVersion;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -124,7 +124,7 @@ impl Confirmer {
         // The leader counts on all of them, and its membership may differ from this one.
         let is_complete = |confirmed: &[NodeId]| {
             selection.witnesses.iter().all(|it| confirmed.contains(it))
-                || ExtensionBug::WitnessesNotAwaited.is_enabled()
+                || Bug::WitnessesNotAwaited.is_enabled()
         };
         let both = async {
             let polling = self.poll(&view, &selection, is_complete, deadline);

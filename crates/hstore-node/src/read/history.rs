@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::future::join_all;
 use hstore_core::id::{LogId, LogIndex, NodeId};
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::confirm::Confirmer;
@@ -67,7 +67,7 @@ impl LeaderClient {
             uncommitted_of,
         } = decode(&response)?;
         if let Some((history, last)) = history.zip(last)
-            && !ExtensionBug::HistoryNotCompared.is_enabled()
+            && !Bug::HistoryNotCompared.is_enabled()
         {
             Box::pin(self.verify(leader, history, last)).await?;
             *self.verified.lock() = (term, history.process);

@@ -17,7 +17,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -244,11 +244,11 @@ impl ReadRounds {
 
     /// Delivers a round's index to its reads, or requeues them if the round failed.
     async fn finish_round(&mut self, (mut group, started_at, mut read_index): RoundResult) {
-        if injected_bugs::is_enabled(Bug::ReadIndexReused) {
+        if Bug::ReadIndexReused.is_enabled() {
             read_index = read_index.or(self.previous_index);
             self.previous_index = read_index;
         }
-        if injected_bugs::is_enabled(Bug::ReadJoinsRoundUnderWay) {
+        if Bug::ReadJoinsRoundUnderWay.is_enabled() {
             group.local.append(&mut self.waiting.local);
             group
                 .local
@@ -307,13 +307,11 @@ impl IndexSource {
 
     /// Returns the local applied index if an injected bug uses it as the read index.
     fn injected_index(&self) -> Option<ReadIndex> {
-        if !injected_bugs::is_enabled(Bug::ReadWithoutQuorum)
-            && !injected_bugs::is_enabled(Bug::FollowerReadsItself)
-        {
+        if !Bug::ReadWithoutQuorum.is_enabled() && !Bug::FollowerReadsItself.is_enabled() {
             return None;
         }
         let is_leader = self.consensus.leader_state().role == Role::Leader;
-        let is_affected = is_leader == injected_bugs::is_enabled(Bug::ReadWithoutQuorum);
+        let is_affected = is_leader == Bug::ReadWithoutQuorum.is_enabled();
         is_affected.then(|| ReadIndex {
             index: self.consensus.applied().borrow().index(),
             uncommitted_of: None,
@@ -341,8 +339,7 @@ impl ApplyWaiter {
         loop {
             let applied = self.applied.borrow_and_update().last;
             while let Some(group) = waiting.first_entry()
-                && (group.key().is_reached(applied)
-                    || injected_bugs::is_enabled(Bug::ReadNotWaitingForApplied))
+                && (group.key().is_reached(applied) || Bug::ReadNotWaitingForApplied.is_enabled())
             {
                 let (index, waiters) = group.remove_entry();
                 release(waiters, index);

@@ -53,11 +53,11 @@ const RETRY_MIN: Duration = Duration::from_mins(1);
 /// Also the latest time of the first scrub, so that frequent restarts do not prevent scrubs.
 const RETRY_MAX: Duration = Duration::from_hours(1);
 
-/// Derives the configuration of self-repair from the cluster's options.
-pub(crate) type ConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
+/// Derives the settings of self-repair from the cluster's current options.
+pub type RepairConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
 
 /// Configures self-repair now, and again whenever the settings change.
-pub(crate) fn follow_settings(context: &Arc<Context>, source: ConfigSource) {
+pub(crate) fn follow_settings(context: &Arc<Context>, source: RepairConfigSource) {
     let (state, mut settings) = (context.state.clone(), context.consensus.settings());
     let configure = move |options: &Options| state.configure(source(options));
     configure(settings.borrow_and_update().options());

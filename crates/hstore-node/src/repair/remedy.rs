@@ -7,7 +7,7 @@
 
 use std::future::pending;
 
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_storage::scrub::{ScrubError, keep_copy};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -141,9 +141,7 @@ async fn choose(
         is_store_intact,
     };
     match context.remedy(condition) {
-        _ if !is_store_intact && ExtensionBug::RebuildFromDamagedFiles.is_enabled() => {
-            Ok(Remedy::Rebuild)
-        }
+        _ if !is_store_intact && Bug::RebuildFromDamagedFiles.is_enabled() => Ok(Remedy::Rebuild),
         Remedy::Rebuild if !durable.iter().all(|it| findings.is_intact(*it)) => {
             Err(Obstacle::FilesUnverified)
         }
@@ -280,7 +278,7 @@ async fn apply(
         // better than failing every read of the damaged block.
         _ if voters.len() <= 2
             || !voters.contains(&context.consensus.node())
-            || ExtensionBug::RebuildWithoutConsent.is_enabled() =>
+            || Bug::RebuildWithoutConsent.is_enabled() =>
         {
             let _elapsed =
                 timeout(TICK, context.members.transfers.hand_over(Reason::Departure)).await;

@@ -59,7 +59,7 @@ impl Findings {
                 location,
             }),
             _ if is_full && !self.is_intact(component) => {}
-            error => self.skipped.push((component, error.to_string())),
+            ScrubError::Failed(reason) => self.skipped.push((component, reason)),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use hstore_core::auth::Principal;
 use hstore_core::command::{Command, Proposal};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::{Outcome, Refusal};
 
@@ -12,7 +12,7 @@ use super::Shared;
 
 /// Authorizes a put up front and proposes it as the node, which bypasses the check at apply time.
 pub(crate) fn authorize_early(shared: &Shared, mut proposal: Proposal) -> Proposal {
-    if injected_bugs::is_enabled(Bug::RightsJudgedWhenAsked)
+    if Bug::RightsJudgedWhenAsked.is_enabled()
         && let Command::Put(put) = &proposal.command
         && !put.prev_kv
     {
@@ -31,9 +31,7 @@ pub(crate) fn authorize_early(shared: &Shared, mut proposal: Proposal) -> Propos
 
 /// Rejects a put based on this node's quota instead of the replicated alarm.
 pub(crate) fn reject_by_local_quota(shared: &Shared, proposal: &Proposal) -> Option<Outcome> {
-    if !injected_bugs::is_enabled(Bug::AlarmOnlyLocal)
-        || !matches!(proposal.command, Command::Put(_))
-    {
+    if !Bug::AlarmOnlyLocal.is_enabled() || !matches!(proposal.command, Command::Put(_)) {
         return None;
     }
     let quota = shared.local.effective().quota_bytes?;

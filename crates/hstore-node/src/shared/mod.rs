@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::capacity::Capacity;
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::env::{Env, Executor, ReadPool};
 use crate::error::NodeError;
 use crate::identity::Identity;
@@ -50,7 +50,7 @@ use crate::watch::Hub;
 
 /// The parts of a node, for the requests of clients and peers.
 pub(crate) struct Shared {
-    pub(crate) config: Arc<NodeOptions>,
+    pub(crate) config: Arc<NodeConfig>,
     pub(crate) env: Env,
     pub(crate) identity: Identity,
     pub(crate) local: Arc<LocalMember>,

@@ -157,9 +157,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
         let (_header, outcome) = Box::pin(self.propose_as(principal, command, deadline)).await?;
-        outcome
-            .result
-            .map_err(|refusal| NodeError::from_refusal(&refusal))
+        outcome.result.map_err(NodeError::from)
     }
 
     /// Like `check_alive`, for a write that is already in the log and so must not be reported as

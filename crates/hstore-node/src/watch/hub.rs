@@ -7,7 +7,7 @@ use std::sync::{Arc, MutexGuard};
 
 use hstore_core::capacity::{self, Usage};
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_storage::store::{HistoryRead, Store};
 use tokio::sync::Notify;
 
@@ -124,7 +124,7 @@ impl Hub {
         };
         outbox.push_control(Delivery::Created { id, revision });
         let is_compacted = request.start > Revision(0) && request.start < compacted;
-        if is_compacted && !injected_bugs::is_enabled(Bug::WatchCompactedSkipped) {
+        if is_compacted && !Bug::WatchCompactedSkipped.is_enabled() {
             let reason = CancelReason::Compacted { compacted };
             outbox.push_control(Delivery::Canceled {
                 id,
@@ -135,8 +135,8 @@ impl Hub {
         }
         let from = match request.start {
             Revision(0) => revision.next(),
-            start if injected_bugs::is_enabled(Bug::WatchBeginsEarly) => start.min(revision.next()),
-            start if injected_bugs::is_enabled(Bug::WatchCompactedSkipped) => start.max(compacted),
+            start if Bug::WatchBeginsEarly.is_enabled() => start.min(revision.next()),
+            start if Bug::WatchCompactedSkipped.is_enabled() => start.max(compacted),
             start => start,
         };
         state.register(stream, id, request, from, revision);
@@ -196,7 +196,7 @@ impl Hub {
         }
         let revision = self.store.revision();
         state.auth = Some(auth);
-        if !injected_bugs::is_enabled(Bug::WatchOutlivesItsRights) {
+        if !Bug::WatchOutlivesItsRights.is_enabled() {
             state.sweeps.permissions = Some(WatcherKey::default());
             state.sweep_permissions(self.limits.slice_len, revision);
             if state.sweeps.permissions.is_some() {

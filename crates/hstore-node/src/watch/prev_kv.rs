@@ -14,7 +14,7 @@ use std::vec::IntoIter;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::machine::RECORD_BYTES;
 use hstore_core::record::Record;
 use hstore_storage::store::{Store, StoreFault};
@@ -159,7 +159,7 @@ fn load(store: &Store, events: &[Arc<Event>], reads_disk: bool) -> Result<PrevRe
         let is_creation = !meta.is_tombstone() && meta.create_revision == meta.mod_revision;
         let previous = if is_creation {
             None
-        } else if let Some(previous) = store.try_previous_within(key, until, &mut misses_left) {
+        } else if let Some(previous) = store.try_previous(key, until, &mut misses_left) {
             previous
         } else if reads_disk {
             store.previous(key, until)?
@@ -178,7 +178,7 @@ fn load(store: &Store, events: &[Arc<Event>], reads_disk: bool) -> Result<PrevRe
 
 /// Returns the exclusive upper revision bound for looking up an event's previous value.
 fn lookup_bound(revision: Revision) -> Revision {
-    if injected_bugs::is_enabled(Bug::WatchPreviousOffByOne) {
+    if Bug::WatchPreviousOffByOne.is_enabled() {
         Revision(revision.0 - 1)
     } else {
         revision

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use hstore_core::auth::Auth;
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::key::KeyRange;
 use hstore_core::record::Record;
 use hstore_storage::store::{HistoryChunk, detach};
@@ -316,7 +316,7 @@ impl State {
         let Some(Watcher { id, .. }) = self.remove(key) else {
             return;
         };
-        let reason = if injected_bugs::is_enabled(Bug::WatchEndsWithoutRevision) {
+        let reason = if Bug::WatchEndsWithoutRevision.is_enabled() {
             CancelReason::Requested
         } else {
             reason
@@ -350,7 +350,7 @@ impl State {
                 by_range.entry(id).or_default().push(event.clone());
             }
         }
-        let lost = injected_bugs::is_enabled(Bug::WatchBlockedEventLost);
+        let lost = Bug::WatchBlockedEventLost.is_enabled();
         let resume_at = if lost { chunk.next } else { from };
         let ranges = by_range.into_iter().map(|(id, events)| (id, events.into()));
         self.sweeps.fan_out = Some(FanOut {
@@ -401,7 +401,7 @@ impl State {
             fragment,
         };
         watcher.is_idle = false;
-        if injected_bugs::is_enabled(Bug::WatchRevisionSplit)
+        if Bug::WatchRevisionSplit.is_enabled()
             && let Some((first, last)) = split(&events)
             && stream.outbox.push_events(key, delivery(first), 0)
         {
@@ -466,7 +466,7 @@ impl State {
                 .filter(|(record, _)| keys.contains(&record.key))
                 .filter(|(record, _)| {
                     let is_first = record.meta.mod_revision == batch.from;
-                    let lost = injected_bugs::is_enabled(Bug::WatchDeletionAtStartLost);
+                    let lost = Bug::WatchDeletionAtStartLost.is_enabled();
                     !(lost && is_first && record.meta.is_tombstone())
                 })
                 .map(|(record, event)| event.get_or_insert_with(|| new_event(record)).clone())
@@ -475,12 +475,12 @@ impl State {
             let queued = self.enqueue(*key, &matching, bytes, up_to);
             self.detach(*key);
             let is_caught_up = queued && next > revision;
-            if is_caught_up && injected_bugs::is_enabled(Bug::WatchSeamEventTwice) {
+            if is_caught_up && Bug::WatchSeamEventTwice.is_enabled() {
                 self.enqueue(*key, &matching, bytes, up_to);
             }
             if queued {
                 if let Some(watcher) = self.watchers.get_mut(key) {
-                    let lost = is_caught_up && injected_bugs::is_enabled(Bug::WatchSeamEventLost);
+                    let lost = is_caught_up && Bug::WatchSeamEventLost.is_enabled();
                     watcher.from = if lost { next.next() } else { next };
                 }
                 self.attach(*key, revision);
@@ -503,8 +503,7 @@ impl State {
             if stream.ids.is_empty() {
                 return false;
             }
-            let is_lagging =
-                stream.lagging > 0 && !injected_bugs::is_enabled(Bug::WatchProgressTooEarly);
+            let is_lagging = stream.lagging > 0 && !Bug::WatchProgressTooEarly.is_enabled();
             let is_ahead = stream.ahead.last().is_some_and(|(from, _)| *from > cursor);
             if is_lagging || is_ahead || cursor <= *requested_at {
                 return true;

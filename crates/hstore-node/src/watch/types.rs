@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use hstore_core::auth::{AuthRefusal, Principal};
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::key::KeyRange;
 use hstore_core::record::Record;
 
@@ -55,7 +55,7 @@ impl WatchRequest {
     /// Returns whether a record passes the put and delete filters.
     pub(super) fn accepts(&self, record: &Record) -> bool {
         if record.meta.is_tombstone() {
-            !self.no_delete || injected_bugs::is_enabled(Bug::WatchFilterIgnored)
+            !self.no_delete || Bug::WatchFilterIgnored.is_enabled()
         } else {
             !self.no_put
         }

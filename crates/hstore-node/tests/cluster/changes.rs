@@ -16,6 +16,7 @@ use hstore_core::limits::Limits;
 use hstore_core::machine::Machine;
 use hstore_core::membership::{Member, Membership};
 use hstore_core::outcome::Refusal;
+use hstore_core::write_options::WriteOptions;
 use hstore_node::{Identity, Node};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
@@ -81,12 +82,14 @@ impl Request {
             &self.principal,
             self.change,
             self.id,
+            WriteOptions::default(),
             &limits,
             self.deadline,
         );
         match changing.await {
-            Ok((_, Ok(changed))) => String::from_utf8(changed.result.unwrap().into()).unwrap(),
-            Ok((_, Err(failure))) => failure.reason().to_owned(),
+            Ok(Ok((_, Ok(changed)))) => String::from_utf8(changed.result.unwrap().into()).unwrap(),
+            Ok(Ok((_, Err(failure)))) => failure.reason().to_owned(),
+            Ok(Err(refusal)) => refusal.code().to_string(),
             Err(error) => error.code().to_string(),
         }
     }
@@ -103,7 +106,7 @@ async fn setup() -> (Vec<Host>, Vec<Node>, Lanes) {
 async fn add(node: &Node, name: &str, text: &str) {
     let module = wat::parse_str(text).unwrap().into();
     let adding = node.add_function(&Principal::Node, name, module, deadline());
-    adding.await.unwrap();
+    adding.await.unwrap().unwrap();
 }
 
 async fn run(node: &Node, command: Command) {
@@ -149,8 +152,15 @@ async fn concurrent_calls_share_entries_and_each_takes_one_revision() {
     let mut query = call("counter");
     query.change.query = Query::Function(Bytes::new());
     let limits = Limits::default();
-    let changing = nodes[2].change(&Principal::Node, query.change, None, &limits, deadline());
-    let changed = changing.await.unwrap().1.unwrap();
+    let changing = nodes[2].change(
+        &Principal::Node,
+        query.change,
+        None,
+        WriteOptions::default(),
+        &limits,
+        deadline(),
+    );
+    let changed = changing.await.unwrap().unwrap().1.unwrap();
     assert_eq!(
         (changed.revision.0, changed.result),
         (62, Some("61".into()))
@@ -469,10 +479,8 @@ async fn leader_and_followers_report_the_same_refusals() {
     let root = &Principal::Node;
     for node in &nodes {
         let module = Bytes::from(wat::parse_str(TRAP).unwrap());
-        let full = node.register_function(root, "f", module.clone(), deadline());
+        let full = node.add_function(root, "f", module, deadline());
         assert_eq!(full.await, Ok(Err(Refusal::FunctionsFull)));
-        let full = node.add_function(root, "f", module, deadline()).await;
-        assert_eq!(full.unwrap_err().code(), ErrorCode::RequestTooLarge);
         let stale = node.replace_trust(root, 7, Bytes::new(), deadline()).await;
         let expected = Refusal::TrustChanged { version: 0 };
         assert_eq!(stale.unwrap_err().to_string(), expected.to_string());

@@ -333,8 +333,10 @@ async fn self_replacement_is_limited_and_remembered_across_restarts() {
         let (mut hosts, mut nodes) = filled(3).await;
         let (host, (node, peers)) = (&mut hosts[2], nodes.split_last_mut().unwrap());
         let set_limit = |limit| {
-            let mut config = RepairConfig::default();
-            config.replacements_per_day = limit;
+            let config = RepairConfig {
+                replacements_per_day: limit,
+                ..RepairConfig::default()
+            };
             for peer in &*peers {
                 peer.configure_self_repair(config);
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hstore_core::command::Command;
 use hstore_core::error::ErrorCode;
 use hstore_core::settings::{ChangeSettings, SettingChange, SettingValue};
-use hstore_node::{Node, NodeOptions};
+use hstore_node::{Node, NodeConfig};
 use tokio::time::{sleep, timeout};
 
 use super::repair::{compact, configure, hash, propose, put, voters};
@@ -14,7 +14,7 @@ use super::segments::SEGMENTS;
 use super::transfers::{DATA_BYTES, KEYS, flood, loaded, update};
 use super::{Host, deadline, join_with, until};
 
-fn as_replica(config: &mut NodeOptions) {
+fn as_replica(config: &mut NodeConfig) {
     (config.is_replica, config.serves_as_learner) = (true, true);
 }
 
@@ -120,7 +120,7 @@ async fn slow_copy_retains_no_more_than_the_quota() {
 #[tokio::test(start_paused = true)]
 async fn replica_over_its_quota_raises_no_alarm() {
     let (hosts, nodes) = loaded(1).await;
-    let small = |config: &mut NodeOptions| {
+    let small = |config: &mut NodeConfig| {
         as_replica(config);
         config.quota_bytes = Some(DATA_BYTES / 2);
     };

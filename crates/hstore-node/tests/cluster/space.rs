@@ -301,8 +301,10 @@ async fn spare_with_room_replaces_a_dead_voter_before_an_older_one_without() {
             sleep(Duration::from_secs(1)).await;
         }
     }
-    let mut config = RepairConfig::default();
-    config.replace_voter_after = Some(Duration::from_secs(1));
+    let config = RepairConfig {
+        replace_voter_after: Some(Duration::from_secs(1)),
+        ..RepairConfig::default()
+    };
     leader.configure_self_repair(config);
     nodes[2].abort();
     until(|| is_voter(short) || is_voter(roomy)).await;

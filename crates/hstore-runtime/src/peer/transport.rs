@@ -1,7 +1,6 @@
 //! Opens outgoing peer connections.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,17 +40,6 @@ pub struct PeerTransport {
 }
 
 impl PeerTransport {
-    /// Creates a TCP transport that connects from `source`, if given.
-    pub fn with_source(source: Option<IpAddr>) -> PeerTransport {
-        PeerTransport {
-            tcp: Tcp {
-                source,
-                ..Tcp::default()
-            },
-            ..PeerTransport::default()
-        }
-    }
-
     /// Creates a transport that opens its connections with `dial`.
     pub fn through(dial: Arc<dyn Dial>) -> PeerTransport {
         PeerTransport {

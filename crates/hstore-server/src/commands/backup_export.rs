@@ -109,7 +109,7 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
         let plan = plan_point(&archive, &args.point)?;
         return KeysAt::replay(&archive, plan, scratch).await;
     }
-    let file = SnapshotFile::open_with(source, &identities)?;
+    let file = SnapshotFile::open(source, &identities)?;
     let cluster = file.read()?.header().cluster_id;
     if args.point.source_cluster.is_some_and(|id| id != cluster) {
         let source = args.source.display();

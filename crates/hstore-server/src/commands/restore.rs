@@ -58,7 +58,7 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
         }
         return restore_etcd::run(source, restore, password.as_ref(), output).await;
     }
-    let file = SnapshotFile::open_with(source, &identities)?;
+    let file = SnapshotFile::open(source, &identities)?;
     let header = file.read()?.header().clone();
     let (revision, cluster) = (header.revision, header.cluster_id);
     let has_point = [RestorePoint::Latest, RestorePoint::Revision(revision)].contains(&point);

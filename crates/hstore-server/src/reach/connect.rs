@@ -189,7 +189,7 @@ pub(crate) async fn connect_candidate(
     let others = registries().flat_map(|registry| registry.any_tls());
     for tls in others.filter(|_| local.is_none()).collect::<Vec<_>>() {
         // The handshake fails unless the node belongs to that cluster.
-        if AdminClient::connect_with(*address, host, Some(&tls), None)
+        if AdminClient::connect(*address, host, Some(&tls), None)
             .await
             .is_ok()
         {

@@ -10,9 +10,8 @@ use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Member;
 use hstore_core::revision_gaps::restored_at;
-use hstore_node::{Identity, Node, NodeConfig, NodeOptions};
-use hstore_runtime::data_dir::NodeLocation;
-use hstore_runtime::data_dir::{self, StartMode, lock_error, read_identity};
+use hstore_node::{Identity, Node, NodeConfig};
+use hstore_runtime::data_dir::{self, NodeLocation, StartMode, lock_error, read_identity};
 use hstore_runtime::dynamic_settings::repair_config;
 use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
@@ -458,7 +457,7 @@ fn memory_bytes(options: &ServeOptions, settings: &Settings) -> Option<u64> {
 async fn start_node(
     options: &ServeOptions,
     settings: &Settings,
-    config: NodeOptions,
+    config: NodeConfig,
     security: &Security,
     threads: &Arc<ThreadExecutors>,
 ) -> Result<Node, CommandError> {
@@ -468,7 +467,7 @@ async fn start_node(
     let transport = dialer.map_or_else(peer::PeerTransport::default, peer::PeerTransport::through);
     let transport = transport.with_security(security.clone());
     let env = node_env(data, disk, transport.clone(), Arc::clone(threads))?;
-    let node = Node::start_supervised(config, env, repair_config).await;
+    let node = Node::start(config, env, Some(Box::new(repair_config))).await;
     let node = node.map_err(|error| start_error(&error, data))?;
     tokio::spawn(peer::prepare_failover(
         node.clone(),
@@ -481,8 +480,8 @@ async fn start_node(
     Ok(node)
 }
 
-fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u64>) -> NodeOptions {
-    let mut config = NodeOptions::for_server(config, memory_bytes);
+fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u64>) -> NodeConfig {
+    let mut config = config.for_server(memory_bytes);
     config.urls = settings.urls.advertised.clone();
     config.is_replica = settings.is_replica;
     config.serves_as_learner = settings.serves_as_learner;
@@ -510,7 +509,7 @@ mod tests {
         let config = NodeConfig::new("data".into(), name, peers, clients);
         let settings = flags(&[]).settings().unwrap();
         let actual = node_options(config.clone(), &settings, None);
-        let expected = NodeOptions::for_server(config, None);
+        let expected = config.for_server(None);
         assert_eq!(format!("{actual:#?}"), format!("{expected:#?}"));
     }
 }

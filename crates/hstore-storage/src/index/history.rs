@@ -6,7 +6,7 @@
 //! - The compact representations convert to `Meta` without loss.
 
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::record::{Meta, Position};
 
 use super::footprint::ALLOCATION_BYTES;
@@ -155,8 +155,7 @@ impl History {
     /// A record below `compacted` is dead if it is a tombstone or was superseded at or below
     /// `compacted`. All records written at `compacted` itself are retained.
     pub(crate) fn dead_count(&self, compacted: Revision) -> usize {
-        let compacted =
-            Revision(compacted.0 + i64::from(injected_bugs::is_enabled(Bug::CompactionOffByOne)));
+        let compacted = Revision(compacted.0 + i64::from(Bug::CompactionOffByOne.is_enabled()));
         let below = self.partition_point(|meta| meta.mod_revision < compacted);
         let Some(newest) = below.checked_sub(1).map(|index| self.at(index)) else {
             return 0;

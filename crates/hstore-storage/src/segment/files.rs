@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 
 use super::{LENGTH_BYTES, Segment, SegmentInfo, frame_len};
 use crate::blocks::{self, Block, BlockInfo};
@@ -305,7 +305,7 @@ impl SegmentFiles {
 
     /// Makes the names of all segments durable.
     pub(crate) fn sync_dir(&self) -> Result<(), SnapshotError> {
-        if self.lock().open.is_empty() || ExtensionBug::DataSegmentNameNotSynced.is_enabled() {
+        if self.lock().open.is_empty() || Bug::DataSegmentNameNotSynced.is_enabled() {
             return Ok(());
         }
         let dir = self.snapshots.join(DIR);
@@ -362,7 +362,7 @@ impl SegmentFiles {
         let State { open, listed } = &mut *state;
         let is_unused = |number: &u32, file: &mut Arc<SegmentFile>| {
             Arc::strong_count(file) == 1
-                && (!listed.contains(number) || ExtensionBug::ListedSegmentRemoved.is_enabled())
+                && (!listed.contains(number) || Bug::ListedSegmentRemoved.is_enabled())
         };
         let Some((_, file)) = open.extract_if(.., is_unused).next() else {
             return Ok(false);

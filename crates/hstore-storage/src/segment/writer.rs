@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::record::Position;
 
 use super::outline::OutlineBuilder;
@@ -108,7 +108,7 @@ impl SegmentWriter {
         self.write_buffer()?;
         if let Some(segment) = &self.active
             && let bytes @ 1.. = std::mem::take(&mut self.unsynced)
-            && !ExtensionBug::DataSegmentNotSynced.is_enabled()
+            && !Bug::DataSegmentNotSynced.is_enabled()
         {
             if self.is_bulk {
                 segment.file.start_writeback(bytes as u64);

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::{SnapshotError, SnapshotHeader, SnapshotReader, file_name, newest_unverified};
 use crate::disk::{Disk, read_file, write_file};
@@ -39,7 +39,7 @@ pub fn repair_from_copy(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, 
 
 /// Durably copies the valid snapshot at `path`, unless the disk is full.
 pub(crate) fn save_copy(disk: &dyn Disk, path: &Path) -> Result<(), SnapshotError> {
-    if injected_bugs::is_enabled(Bug::SnapshotFolderNotSynced) {
+    if Bug::SnapshotFolderNotSynced.is_enabled() {
         // Writing the copy would sync the directory.
         return Ok(());
     }

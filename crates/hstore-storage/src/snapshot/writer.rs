@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crc32c::crc32c_append;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::format::{
     FOOTER_KIND, FULL_VERSION, Footer, VERSION, encode_chunk, encode_footer, encode_header,
@@ -260,13 +260,13 @@ pub(super) fn publish(
     path: &Path,
     dir: &Path,
 ) -> Result<(), SnapshotError> {
-    if !injected_bugs::is_enabled(Bug::SnapshotNotSynced) {
+    if !Bug::SnapshotNotSynced.is_enabled() {
         file.sync_data()
             .map_err(|error| SnapshotError::io("sync", temporary, error))?;
     }
     disk.rename(temporary, path)
         .map_err(|error| SnapshotError::io("rename", temporary, error))?;
-    if injected_bugs::is_enabled(Bug::SnapshotFolderNotSynced) {
+    if Bug::SnapshotFolderNotSynced.is_enabled() {
         return Ok(());
     }
     disk.sync_dir(dir)

@@ -18,7 +18,7 @@ use hstore_core::stamp::Stamp;
 
 use hstore_core::codec::Batch;
 use hstore_core::id::{LogId, LogIndex, Revision};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::key::KeyRange;
 use hstore_core::machine::{EXPIRED_LEASES_MAX, Machine, View};
 use hstore_core::outcome::Outcome;
@@ -45,7 +45,7 @@ impl Store {
         id: LogId,
         item: ApplyItem,
     ) -> Result<Vec<Outcome>, StoreFault> {
-        if self.tombstone_bytes_max(&item) <= self.setup.recent_bytes_max as u64 {
+        if self.tombstone_bytes_max(&item) <= self.setup.limits.recent_bytes_max as u64 {
             return self.apply(id, item);
         }
         // The lock is held until the flush, so that no saved state lists part of the entry's blocks.
@@ -217,7 +217,7 @@ fn apply_batch(
     for proposal in &proposals {
         outcomes.push(machine.apply(view, index, proposal)?);
     }
-    if injected_bugs::is_enabled(Bug::OutcomesOutOfOrder) {
+    if Bug::OutcomesOutOfOrder.is_enabled() {
         outcomes.reverse();
     }
     Ok(outcomes)

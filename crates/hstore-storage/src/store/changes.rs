@@ -29,6 +29,7 @@ const NEWEST_KEY_BYTES_MAX: usize = 4 << 20;
 /// Some changes in the order of a search, without their values.
 #[derive(Debug, Default)]
 pub struct ChangeList {
+    /// The key and the metadata of each change.
     pub changes: Vec<(Bytes, Meta)>,
     /// The revision of the first change that did not fit. `changes` may have others of it.
     pub omitted: Option<Revision>,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hstore_core::id::LogId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::membership::Membership;
 use hstore_core::version::ClusterVersion;
 
@@ -109,7 +109,7 @@ pub(super) fn open_segments(
         disk.sync_dir(dir)
             .map_err(|error| SnapshotError::io("sync", dir, error))?;
     }
-    let files = SegmentFiles::open(disk, dir, setup.segment_bytes, listed)?;
+    let files = SegmentFiles::open(disk, dir, setup.limits.segment_bytes, listed)?;
     Ok((Arc::new(files), newest))
 }
 
@@ -173,7 +173,7 @@ impl Store {
 
     /// Combines a flushed state with the current segments. The caller holds the writer lock.
     pub(super) fn describe(&self, mut capture: CapturedState) -> Result<Checkpoint, StoreFault> {
-        if injected_bugs::is_enabled(Bug::MembershipLostInSnapshot) {
+        if Bug::MembershipLostInSnapshot.is_enabled() {
             capture.membership = Membership::default();
         }
         let entries = self.read().directory.segments();

@@ -75,7 +75,8 @@ impl Store {
             return Ok((Progress::Idle, now()));
         }
         let started_at = now();
-        if compactor.sweep.is_none() && compactor.freed_bytes > self.setup.spare_bytes() / 2 {
+        if compactor.sweep.is_none() && compactor.freed_bytes > self.setup.limits.spare_bytes() / 2
+        {
             compactor.freed_bytes = 0;
             hstore_malloc::release_free_pages();
         }

@@ -18,8 +18,11 @@ const RANGE_KEYS: u64 = 32;
 /// The keys that a command visits in all its branches, apart from those that it names.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
+    /// The keys in comparisons.
     pub compared: u64,
+    /// The keys in reads.
     pub read: u64,
+    /// The keys in deletes.
     pub deleted: u64,
     /// The work of finding ranges and of checking permissions.
     pub lookups: u64,
@@ -34,6 +37,7 @@ pub struct KeyCounts {
 }
 
 impl KeyCounts {
+    /// Counts the keys that `command` would visit now.
     pub fn new(store: &Store, principal: &Principal, command: &Command) -> KeyCounts {
         let mut counts = KeyCounts::default();
         match command.without_options() {
@@ -59,6 +63,7 @@ impl KeyCounts {
         counts
     }
 
+    /// Returns the sum of all counts.
     pub fn total(&self) -> u64 {
         self.compared + self.read + self.deleted + self.lookups
     }

@@ -73,7 +73,7 @@ impl Store {
         let stored = std::mem::replace(&mut self.write().stored_chunks, chunks);
         stored.replace(&capture.chunks, &mut batch);
         let until = end_of(capture.revision);
-        let fits = in_engine.bytes + buffered as u64 <= self.setup.engine_bytes_max();
+        let fits = in_engine.bytes + buffered as u64 <= self.setup.limits.engine_bytes_max();
         if fits && self.read().engine_written_bytes < self.segments.segment_bytes {
             self.flush_to_engine(&active, until, batch)?;
         } else {
@@ -173,7 +173,7 @@ impl Store {
         let (buffered, _) = shared.write_buffer.copy(MIN_POSITION, until, usize::MAX);
         let (last, mut counts) = (shared.directory.last(), shared.directory.in_engine.counts());
         drop(shared);
-        let threshold = self.setup.block_bytes / TAIL_DIVISOR;
+        let threshold = self.setup.limits.block_bytes / TAIL_DIVISOR;
         let mut step = FlushStep {
             replaced: last.filter(|it| {
                 it.location.is_in_engine()
@@ -236,7 +236,7 @@ impl Store {
     }
 
     pub(super) fn packer(&self) -> Packer {
-        let mut packer = Packer::new(self.setup.block_bytes);
+        let mut packer = Packer::new(self.setup.limits.block_bytes);
         packer.compresses = self.compresses();
         packer
     }

@@ -365,17 +365,6 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the changes to one key starting at revision `from`: about `bytes_max` bytes, but at
-    /// least one record. May read from disk. The cost does not depend on other keys' histories.
-    pub fn key_changes_from(
-        &self,
-        key: &Bytes,
-        from: Revision,
-        bytes_max: usize,
-    ) -> Result<HistoryRead, StoreFault> {
-        self.changes_from(&[KeyRange::One(key.clone())], from, bytes_max)
-    }
-
     /// Retries `read` until it completes without interference from compaction or a snapshot
     /// installation. `read` returns `None` if a record was removed concurrently.
     fn read_with_retry(

@@ -14,6 +14,7 @@ const LEASE_BYTES: usize = 128;
 /// The memory that grows with the stored data: that of keys, revisions, blocks and leases.
 #[derive(Clone, Debug, Default)]
 pub struct IndexUsage {
+    /// The memory in use.
     pub bytes: usize,
     /// The estimated size without deleted keys and long histories.
     pub live_bytes: usize,
@@ -21,8 +22,11 @@ pub struct IndexUsage {
     pub has_history: bool,
     /// Whether `bytes` includes records that are already compacted.
     pub is_sweeping: bool,
+    /// The store's revision.
     pub revision: Revision,
+    /// The oldest readable revision.
     pub compacted: Revision,
+    /// The revisions that restores have skipped.
     pub gaps: RevisionGaps,
 }
 
@@ -49,13 +53,13 @@ impl Store {
     /// Returns whether compacted records keep the index above its budget.
     pub(super) fn is_sweep_overdue(&self) -> bool {
         let usage = self.index_usage();
-        usage.is_sweeping && usage.bytes > self.setup.index_bytes_max
+        usage.is_sweeping && usage.bytes > self.setup.limits.index_bytes_max
     }
 
     /// Frees the index if it is large. Readers wait until the result is dropped, before which the
     /// caller must replace the index or fail the store.
     pub(super) fn free_large_index(&self) -> Option<RwLockWriteGuard<'_, ()>> {
-        if self.read().index.footprint().bytes <= self.setup.spare_bytes() {
+        if self.read().index.footprint().bytes <= self.setup.limits.spare_bytes() {
             return None;
         }
         let gate = self.index_gate.write().expect(NOT_POISONED);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::record::Position;
 use hstore_core::version::ClusterVersion;
 
@@ -118,9 +118,7 @@ impl Unpacker {
                 if self.last.replace(block.last()) >= Some(block.first()) {
                     return Err(invalid_snapshot("blocks overlap"));
                 }
-                if !(injected_bugs::is_enabled(Bug::SnapshotOneRevisionShort)
-                    && self.is_last(&block))
-                {
+                if !(Bug::SnapshotOneRevisionShort.is_enabled() && self.is_last(&block)) {
                     self.writer.append(&bytes, &block)?;
                 }
             }

@@ -27,7 +27,9 @@ type LeaseWithKeys = (LeaseState, Vec<Bytes>);
 
 /// A lease whose keys are about to be deleted.
 pub struct LeaseEnd<'a> {
+    /// The lease ID.
     pub lease: i64,
+    /// The revision that deleted its keys.
     pub revision: Revision,
     /// `None` if the lease has expired.
     pub revoked_by: Option<&'a Principal>,

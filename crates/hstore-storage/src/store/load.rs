@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 use hstore_core::record::{Meta, Position};
 
 use super::block_directory::BlockDirectory;
@@ -80,7 +80,7 @@ impl CatalogBuilder {
     }
 
     fn add_record(&mut self, key: &[u8], meta: &Meta) {
-        if !(injected_bugs::is_enabled(Bug::TombstoneLost) && meta.is_tombstone()) {
+        if !(Bug::TombstoneLost.is_enabled() && meta.is_tombstone()) {
             self.records.add(key, *meta);
         }
     }

@@ -123,14 +123,13 @@ pub use read::ValueUse;
 pub use read::{Attempt, HistoryRefusal, ResponseBudget, Unbounded};
 pub use record_reader::RecordReader;
 pub use retention::RetainedValues;
-pub use salvage::salvage_manifest;
 pub use salvage::{salvage_records_after, salvage_segments};
 pub use secrets::remove_secrets;
+pub use types::SEGMENT_BYTES;
 pub use types::{
-    ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreOptions,
-    StoreSetup, StoreStats,
+    ApplyItem, LogRange, OpenOutcome, Progress, ReadOutcome, RebuildReason, StoreConfig,
+    StoreLimits, StoreStats,
 };
-pub use types::{SEGMENT_BYTES, StoreConfig};
 
 /// The `expect` message for locks.
 const NOT_POISONED: &str = "locks are never poisoned because a panic ends the process";
@@ -387,7 +386,7 @@ impl Store {
 
     /// Returns whether the caller must flush before applying more entries.
     pub fn needs_flush(&self) -> bool {
-        self.read().write_buffer.bytes() >= self.setup.recent_bytes_max
+        self.read().write_buffer.bytes() >= self.setup.limits.recent_bytes_max
     }
 
     /// Returns the current statistics.

@@ -18,7 +18,7 @@ use hstore_core::stamp::WallTime;
 
 use super::apply::ApplyView;
 use super::{
-    ApplyItem, NOT_POISONED, NewCluster, Store, StoreError, StoreFault, StoreSetup,
+    ApplyItem, NOT_POISONED, NewCluster, Store, StoreConfig, StoreError, StoreFault,
     UnpackedSnapshot, checkpoint, open,
 };
 use crate::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
@@ -27,11 +27,11 @@ impl Store {
     /// Creates a store with the contents of `base`, which may belong to any cluster, or an empty
     /// one. `progress` receives the bytes of each step.
     pub fn from_snapshot(
-        setup: StoreSetup,
+        setup: StoreConfig,
         base: Option<SnapshotReader>,
         progress: &dyn Fn(u64),
     ) -> Result<Store, StoreError> {
-        let setup = setup.into();
+        let setup = setup;
         let (segments, _manifest) = checkpoint::open_segments(&setup)?;
         // An earlier attempt may have left some.
         while segments.remove_unused()? {}
@@ -40,19 +40,9 @@ impl Store {
         Ok(Store::new(setup, segments, loaded))
     }
 
-    /// Applies a batch up to the first proposal that would take the revision beyond `last`. Breaks
-    /// if there is one; no further entry may be applied then.
+    /// Applies a batch with its [`Batch::times`], up to the first proposal that would take the
+    /// revision beyond `last`. Breaks if there is one; no further entry may be applied then.
     pub fn apply_until(
-        &self,
-        id: LogId,
-        batch: Batch,
-        last: Revision,
-    ) -> Result<ControlFlow<()>, StoreFault> {
-        self.apply_stamped_until(id, batch, None, last)
-    }
-
-    /// Like [`Store::apply_until`], with the batch's [`Batch::times`].
-    pub fn apply_stamped_until(
         &self,
         id: LogId,
         batch: Batch,

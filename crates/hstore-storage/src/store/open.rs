@@ -19,7 +19,7 @@ use hstore_core::membership::Membership;
 use tracing::{info, warn};
 
 use hstore_core::id::{ClusterId, LogId, LogIndex, Revision};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::load::{Catalog, CatalogBuilder, EngineContents, EngineLoader};
 use super::marker::{Marker, MarkerError};
@@ -30,7 +30,7 @@ use super::recent_hashes::RecentHashes;
 use super::state_chunks::StoredChunks;
 use super::{
     ActiveEngine, LogRange, OpenOutcome, RebuildReason, Shared, Store, StoreConfig, StoreError,
-    StoreFault, StoreSetup, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
+    StoreFault, UnpackedSnapshot, checkpoint, end_of, flush, save_marker,
 };
 use crate::blocks;
 use crate::cache::Cache;
@@ -51,12 +51,7 @@ pub(super) struct LoadedEngine {
 impl Store {
     /// Opens the store. Reuses the existing engine if it can be trusted, and otherwise rebuilds it
     /// from the newest valid snapshot. The caller must replay the log after [`Store::applied`].
-    pub fn open(setup: StoreSetup) -> Result<(Store, OpenOutcome), StoreError> {
-        Store::open_with(setup.into())
-    }
-
-    /// Like [`Store::open`], with every parameter.
-    pub fn open_with(setup: StoreConfig) -> Result<(Store, OpenOutcome), StoreError> {
+    pub fn open(setup: StoreConfig) -> Result<(Store, OpenOutcome), StoreError> {
         let (segments, manifest) = checkpoint::open_segments(&setup)?;
         // The next checkpoint must supersede the manifest, so the store must not start behind it.
         let purged = setup
@@ -134,7 +129,7 @@ impl Store {
     /// Moves the blocks out of the engine of an earlier release. After a crash, this continues.
     fn migrate(&self) -> Result<(), StoreFault> {
         let bytes = self.read().directory.in_engine.bytes;
-        if bytes > self.setup.engine_bytes_max() {
+        if bytes > self.setup.limits.engine_bytes_max() {
             info!(bytes, "moving the store's data to segment files");
             self.with_writer(|writer| {
                 writer.sync_bytes = usize::MAX;
@@ -152,7 +147,7 @@ impl Store {
     ) -> Store {
         let machine = loaded.state.machine.clone();
         Store {
-            cache: Cache::new(setup.cache_bytes),
+            cache: Cache::new(setup.limits.cache_bytes),
             setup,
             write_buffer_hits: AtomicU64::new(0),
             compresses: AtomicBool::new(true),
@@ -248,7 +243,7 @@ fn reuse(
         Err(reason) => return Ok(Err(reason)),
     };
     save_marker(setup, number, None)?;
-    let mut loader = EngineLoader::new(segments, log, setup.spare_bytes());
+    let mut loader = EngineLoader::new(segments, log, setup.limits.spare_bytes());
     let active = match engines.open(number, &mut |key, value| loader.visit(key, value)) {
         Ok(engine) => ActiveEngine { number, engine },
         Err(fault) => {
@@ -293,10 +288,7 @@ fn check_marker(
         return Ok(Err(RebuildReason::Foreign));
     }
     let rebooted = marker.boot_id != engines.boot_id();
-    if marker.clean.is_none()
-        && rebooted
-        && !injected_bugs::is_enabled(Bug::EngineTrustedAfterPowerLoss)
-    {
+    if marker.clean.is_none() && rebooted && !Bug::EngineTrustedAfterPowerLoss.is_enabled() {
         return Ok(Err(RebuildReason::PowerLoss));
     }
     Ok(Ok(marker))
@@ -375,7 +367,7 @@ pub(super) fn build_engine(
         .as_ref()
         .map_or(Revision(0), |it| it.state.machine.compacted());
     let (mut builder, mut batch) = (
-        CatalogBuilder::new(compacted, setup.spare_bytes()),
+        CatalogBuilder::new(compacted, setup.limits.spare_bytes()),
         WriteBatch::default(),
     );
     let mut state = AppliedState::default();

@@ -9,14 +9,9 @@ use super::{Store, StoreFault};
 use crate::engine::IoMode;
 
 impl Store {
-    /// Like [`Store::previous`], but returns `None` instead of reading from disk.
-    pub fn try_previous(&self, key: &[u8], revision: Revision) -> Option<Option<Record>> {
-        self.try_previous_within(key, revision, &mut 1)
-    }
-
-    /// Like [`Store::try_previous`], but each value that is not cached uses up one of `misses_left`
-    /// to be read from the page cache.
-    pub fn try_previous_within(
+    /// Like [`Store::previous`], but returns `None` instead of reading from disk. Each value that is
+    /// not cached uses up one of `misses_left` to be read from the page cache.
+    pub fn try_previous(
         &self,
         key: &[u8],
         revision: Revision,

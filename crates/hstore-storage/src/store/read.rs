@@ -53,6 +53,7 @@ pub trait ResponseBudget {
 /// What a response does with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueUse {
+    /// The response holds it.
     Kept,
     /// The budget has noted its size, and its owner reads it again with [`Store::values`].
     Omitted,

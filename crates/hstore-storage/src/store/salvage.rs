@@ -5,7 +5,7 @@
 //! - Memory usage is bounded by the outline of one segment.
 
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,25 +22,10 @@ use crate::segment::{Segment, SegmentFiles};
 use crate::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
 /// Writes a full snapshot of `manifest` to `dir`. A record of an unreadable block keeps its key and
-/// metadata, so that the log after it takes the same revisions, and gets an empty value. Returns
-/// the file and those records. Fails if a segment's outline is lost as well.
-pub fn salvage_manifest(
-    disk: Arc<dyn Disk>,
-    manifest: &Path,
-    dir: &Path,
-) -> Result<(PathBuf, Vec<Record>), SnapshotError> {
-    let mut lost = Vec::new();
-    let (writer, gaps) = salvage_segments(disk, manifest, dir, &mut |it| lost.push(it.clone()))?;
-    if !gaps.is_empty() {
-        let reason = "a segment has lost both records and its outline";
-        return Err(SnapshotError::damaged(manifest, 0, reason));
-    }
-    Ok((writer.finish()?, lost))
-}
-
-/// Like [`salvage_manifest`], but passes the emptied records to `on_lost` in order, and leaves out
-/// those that no outline names. Returns the snapshot, ready to finish, and the revisions that
-/// records may be missing from.
+/// metadata, so that the log after it takes the same revisions. It gets an empty value, and is passed
+/// to `on_lost`. Records that no outline names are left out.
+///
+/// Returns the snapshot, ready to finish, and the revisions that records may be missing from.
 pub fn salvage_segments(
     disk: Arc<dyn Disk>,
     manifest: &Path,

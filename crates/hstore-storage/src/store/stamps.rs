@@ -88,6 +88,7 @@ impl<'s> StampReader<'s> {
 }
 
 impl Store {
+    /// Returns the clock that stamps revisions, once it has started.
     pub fn stamp_clock(&self) -> Option<StampClock> {
         self.read().stamp_clock
     }

@@ -20,24 +20,23 @@ pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 /// The default size at which a segment is sealed.
 pub const SEGMENT_BYTES: u64 = 32 << 20;
 
-/// The parameters for opening a store: those of [`StoreSetup`], which cannot grow, and later ones.
-#[derive(Clone)]
-pub struct StoreConfig {
+/// The memory limits, and the sizes of blocks and segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreLimits {
+    /// Capacity of the cache for flushed values, including its overhead.
     pub cache_bytes: u64,
+    /// Write buffer size at which [`super::Store::needs_flush`] returns true. The caller must then
+    /// flush before applying more entries.
     pub recent_bytes_max: usize,
+    /// Target block size before compression. Defaults to 16 KiB.
     pub block_bytes: usize,
     /// The size at which a segment is sealed.
     pub segment_bytes: u64,
     /// The budget for [`IndexUsage::bytes`](super::IndexUsage). A larger store still opens.
     pub index_bytes_max: usize,
-    pub cluster_id: ClusterId,
-    pub engines: Arc<dyn EngineSource>,
-    pub disk: Arc<dyn Disk>,
-    pub snapshots: PathBuf,
-    pub log: LogRange,
 }
 
-impl StoreConfig {
+impl StoreLimits {
     /// Returns the memory that may be used beside the index to sort, or to keep an old index.
     pub(super) fn spare_bytes(&self) -> usize {
         self.index_bytes_max / 3
@@ -49,50 +48,23 @@ impl StoreConfig {
     }
 }
 
-impl From<StoreSetup> for StoreConfig {
-    fn from(setup: StoreSetup) -> StoreConfig {
-        StoreConfig {
-            cache_bytes: setup.options.cache_bytes,
-            recent_bytes_max: setup.options.recent_bytes_max,
-            block_bytes: setup.options.block_bytes,
-            segment_bytes: SEGMENT_BYTES,
-            index_bytes_max: usize::MAX,
-            cluster_id: setup.cluster_id,
-            engines: setup.engines,
-            disk: setup.disk,
-            snapshots: setup.snapshots,
-            log: setup.log,
-        }
-    }
-}
-
-/// Memory limits and block size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoreOptions {
-    /// Capacity of the cache for flushed values, including its overhead.
-    pub cache_bytes: u64,
-    /// Write buffer size at which [`super::Store::needs_flush`] returns true. The caller must then
-    /// flush before applying more entries.
-    pub recent_bytes_max: usize,
-    /// Target block size before compression. Defaults to 16 KiB.
-    pub block_bytes: usize,
-}
-
-impl Default for StoreOptions {
-    fn default() -> StoreOptions {
-        StoreOptions {
+impl Default for StoreLimits {
+    fn default() -> StoreLimits {
+        StoreLimits {
             cache_bytes: 64 * 1024 * 1024,
             recent_bytes_max: 16 * 1024 * 1024,
             block_bytes: BLOCK_BYTES,
+            segment_bytes: SEGMENT_BYTES,
+            index_bytes_max: usize::MAX,
         }
     }
 }
 
 /// The parameters for opening a store.
 #[derive(Clone)]
-pub struct StoreSetup {
-    /// Memory limits and block size.
-    pub options: StoreOptions,
+pub struct StoreConfig {
+    /// The memory limits, and the sizes of blocks and segments.
+    pub limits: StoreLimits,
     /// The cluster that owns the data directory.
     pub cluster_id: ClusterId,
     /// Creates and opens storage engines.

@@ -18,7 +18,7 @@ use std::{
 };
 
 use hstore_core::id::LogId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::{
     WalError,
@@ -121,7 +121,7 @@ impl ActiveSegment {
         };
         // The rename of a recycled file must be durable before the first write. Otherwise a crash
         // could restore the old name with the new segment's contents.
-        if !injected_bugs::is_enabled(Bug::SegmentFolderNotSynced) {
+        if !Bug::SegmentFolderNotSynced.is_enabled() {
             disk.sync_dir(dir)
                 .map_err(|error| WalError::io("sync", dir, error))?;
         }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::WalError;
 use super::file_names::marker_name;
@@ -24,7 +24,7 @@ pub(super) fn advance(disk: &dyn Disk, dir: &Path, from: u64, to: u64) -> Result
         created => created.map(drop),
     };
     marked.map_err(|error| WalError::io("create", &path, error))?;
-    if injected_bugs::is_enabled(Bug::SegmentFolderNotSynced) {
+    if Bug::SegmentFolderNotSynced.is_enabled() {
         return Ok(());
     }
     disk.sync_dir(dir)

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use crc32c::crc32c;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::tag::SegmentTag;
 
@@ -143,8 +143,7 @@ pub(super) fn decode_entry(bytes: &Bytes, segment: u64, offset: u32) -> Option<(
     let raw = decode_header(bytes)?;
     let location_matches = raw.header.segment.sequence() == segment && raw.header.offset == offset;
     let record = bytes.get(..record_bytes(raw.length) as usize)?;
-    let intact = raw.checksum == crc32c(&record[4..])
-        || injected_bugs::is_enabled(Bug::LogChecksumNotChecked);
+    let intact = raw.checksum == crc32c(&record[4..]) || Bug::LogChecksumNotChecked.is_enabled();
     let is_valid = location_matches && raw.header.kind == RecordKind::Entry && intact;
     let payload = HEADER_BYTES as usize..(HEADER_BYTES + raw.length) as usize;
     is_valid.then_some(())?;

@@ -21,7 +21,7 @@ use std::{
 };
 
 use hstore_core::id::LogIndex;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::{
     LogState, Recovered, Wal, WalError, WalOptions, WalReader,
@@ -135,7 +135,7 @@ pub(super) fn open(
     if !closed {
         wal.finish_close()?;
     }
-    if injected_bugs::is_enabled(Bug::TornTailCutsGoodRecord) && !closed {
+    if Bug::TornTailCutsGoodRecord.is_enabled() && !closed {
         truncate_last_entry(&mut wal, &mut recovered)?;
     }
     Ok((wal, recovered))
@@ -290,7 +290,7 @@ impl<'a> WalDirectory<'a> {
         if let Some(offset) = segment.unreadable.borrow().first() {
             return Err(segment.corrupt(*offset));
         }
-        if tail.synced > scan.end && !injected_bugs::is_enabled(Bug::CorruptMiddleCut) {
+        if tail.synced > scan.end && !Bug::CorruptMiddleCut.is_enabled() {
             return Err(segment.corrupt(scan.end));
         }
         let Some(head) = &scan.head else {

@@ -17,7 +17,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use crc32c::crc32c;
 use hstore_core::id::LogId;
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::{
     WalError,
@@ -31,8 +31,7 @@ use super::{
     },
     tag::{SegmentTag, TagFilter},
 };
-use crate::disk::File;
-use crate::disk::is_unreadable;
+use crate::disk::{File, is_unreadable};
 
 const WINDOW_BYTES: u32 = 1 << 20;
 
@@ -405,8 +404,7 @@ impl<'a> Window<'a> {
         let Some(bytes) = self.get(offset, record_bytes(raw.length))? else {
             return Ok(None);
         };
-        let intact = crc32c(&bytes[4..]) == raw.checksum
-            || injected_bugs::is_enabled(Bug::LogChecksumNotChecked);
+        let intact = crc32c(&bytes[4..]) == raw.checksum || Bug::LogChecksumNotChecked.is_enabled();
         Ok(intact.then_some((raw, &bytes[HEADER_BYTES as usize..])))
     }
 }

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 
 use super::file_names::segment_name;
 use super::scan::{Scan, Segment};
@@ -44,7 +44,7 @@ impl Wal {
         let sealed = self.sealed.iter().map(|(n, end)| extent(*n, *end, *end));
         let active = &self.active;
         let active = extent(active.tag.sequence(), active.synced, active.len);
-        let active = (!ExtensionBug::ScrubSkipsActiveSegment.is_enabled()).then_some(active);
+        let active = (!Bug::ScrubSkipsActiveSegment.is_enabled()).then_some(active);
         WalScrub {
             disk: self.disk.clone(),
             shared: self.shared.clone(),

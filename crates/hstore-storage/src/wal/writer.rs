@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use hstore_core::id::{LogId, LogIndex};
-use hstore_core::injected_bugs::{self, Bug};
+use hstore_core::injected_bugs::Bug;
 
 use super::{
     LogEntry, Recovered, WalError, WalOptions, WalReader, WalStats,
@@ -139,9 +139,7 @@ impl Wal {
             return Err(WalError::Purged { index });
         }
         let next = last.map_or(0, |last| last.index.0 + 1);
-        if injected_bugs::is_enabled(Bug::TruncationKeepsOne)
-            && self.last.is_some_and(|id| id.index.0 == next)
-        {
+        if Bug::TruncationKeepsOne.is_enabled() && self.last.is_some_and(|id| id.index.0 == next) {
             return Ok(());
         }
         let written = self.push(RecordKind::Truncate, last, &[]);

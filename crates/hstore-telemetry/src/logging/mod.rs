@@ -47,13 +47,8 @@ pub fn start(configured: &str, format: LogFormat, file: Option<LogFile>) {
     start_as(configured, Some(format), file, direct_writer);
 }
 
-/// Like [`start`], with etcd's JSON format. Messages for the terminal become log events too.
-pub fn start_like_etcd(configured: &str, file: Option<LogFile>) {
-    start_as(configured, None, file, direct_writer);
-}
-
-/// Like [`start`], or [`start_like_etcd`] without a `format`, but no event waits for the
-/// destination. The process must call [`sink::flush`] before it ends.
+/// Like [`start`], but no event waits for the destination. The process must call [`sink::flush`]
+/// before it ends. Without a `format`, the log has etcd's, and includes the messages for the terminal.
 pub fn start_queued(configured: &str, format: Option<LogFormat>, file: Option<LogFile>) {
     start_as(configured, format, file, queued_writer);
 }

@@ -1,5 +1,9 @@
 //! The OTLP trace messages (`trace.proto`, `common.proto` and `resource.proto` of
 //! opentelemetry-proto v1). Unused fields are omitted.
+#![allow(
+    missing_docs,
+    reason = "the OpenTelemetry protocol defines these messages"
+)]
 
 use prost::{Message, Oneof};
 

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use hstore_harness::disk;
-use hstore_harness::shell;
+use hstore_harness::{disk, shell};
 
 /// The host capability that a fault requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,13 +160,13 @@ mod tests {
             preload: Some(dir.path().join("clock.so")),
             ..FleetConfig::default()
         };
-        let error = Fleet::prepare(&config).err().unwrap();
+        let error = Fleet::prepare(&config, false).err().unwrap();
         assert!(error.to_string().contains("linked statically"), "{error}");
         let capabilities = HostCapabilities::probe(Some(&config.server));
         assert!(capabilities.unsupported_reason(Fault::Clock).is_some());
 
         (config.server, config.nodes) = (std::env::current_exe().unwrap(), 0);
-        Fleet::prepare(&config).unwrap();
+        Fleet::prepare(&config, false).unwrap();
     }
 
     #[test]

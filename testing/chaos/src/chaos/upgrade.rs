@@ -118,7 +118,7 @@ impl<'a> Upgrade<'a> {
             credentials: options.load.credentials(),
             ..FleetConfig::new(old.to_owned(), nodes as u32)
         };
-        let fleet = Fleet::prepare_with_tls(&config, true)?;
+        let fleet = Fleet::prepare(&config, true)?;
         for index in 0..nodes {
             let snapshots = rollback::FREQUENT_SNAPSHOTS.to_owned();
             fleet.node(index).flags.push(snapshots);

@@ -38,8 +38,10 @@ impl MachineHarness {
             command,
         };
         let index = LogIndex(self.index);
-        let applied = self.machine.apply(&mut self.view, index, Ok(proposal));
-        let outcome = applied.unwrap().outcome;
+        let applied = self
+            .machine
+            .apply(&mut self.view, index, &proposal.encode());
+        let outcome = applied.unwrap();
         outcome.result.map_err(|refusal: Refusal| refusal.code())
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Command;
 
-use hstore_client::local::Registry;
+use hstore_client::local::{Details, Registry};
 use rustix::process::{Pid, kill_process};
 
 use crate::harness::{CommandOutput, Signal, World, assert_contains, server_binary};
@@ -110,7 +110,7 @@ fn stopped_node_that_reserves_the_default_port_is_named() {
     let registry = Registry::at(world.path("runtime"));
     let mut stopped = registry.known().remove(0);
     stopped.client_address = "127.0.0.1:2379".to_owned();
-    registry.publish(&stopped).unwrap();
+    registry.publish(&stopped, Details::default()).unwrap();
     script(&world, "--nodes 1", "").stderr_has("old/n1 reserves that port");
 }
 

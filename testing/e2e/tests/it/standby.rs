@@ -239,7 +239,7 @@ fn users_are_sent_only_to_a_member_on_the_peer_port() {
     let (cluster_id, member) = (status.cluster_id, status.member.unwrap());
     let gets_users = |address: &str, cluster_id, incarnation| {
         runtime().block_on(async {
-            let client = AdminClient::connect(address.parse().unwrap(), None)
+            let client = AdminClient::connect(address.parse().unwrap(), address, None, None)
                 .await
                 .unwrap();
             let request = FollowClusterRequest {

@@ -211,7 +211,13 @@ fn plaintext_cluster_moves_to_tls_without_failing_a_write() {
     writers.await_writes();
     // The first step is already taken, as after an interrupted run.
     runtime().block_on(async {
-        let admin = AdminClient::connect(nodes[1].address().parse().unwrap(), None).await;
+        let admin = AdminClient::connect(
+            nodes[1].address().parse().unwrap(),
+            &nodes[1].address(),
+            None,
+            None,
+        )
+        .await;
         let step = Step::Mode(TlsMode::Accept.into());
         admin.unwrap().change_trust(step).await.unwrap();
     });

@@ -92,7 +92,7 @@ pub struct Fleet {
 impl Fleet {
     /// Starts the nodes and waits until all are voters.
     pub async fn start(config: &FleetConfig) -> Result<Fleet> {
-        let fleet = Fleet::prepare(config)?;
+        let fleet = Fleet::prepare(config, false)?;
         for index in 0..fleet.nodes.len() {
             fleet.start_node(index)?;
             // hstore nodes join one at a time, whereas etcd nodes wait for each other.
@@ -104,13 +104,9 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Allocates addresses and disks, but starts no process.
-    pub fn prepare(config: &FleetConfig) -> Result<Fleet> {
-        Fleet::prepare_with_tls(config, false)
-    }
-
-    /// Like `prepare`. If `uses_tls`, the client and peer ports require mutual TLS.
-    pub fn prepare_with_tls(config: &FleetConfig, uses_tls: bool) -> Result<Fleet> {
+    /// Allocates addresses and disks, but starts no process. If `uses_tls`, the client and peer ports
+    /// require mutual TLS.
+    pub fn prepare(config: &FleetConfig, uses_tls: bool) -> Result<Fleet> {
         if config.preload.is_some() && crate::shell::is_static(&config.server).unwrap_or(false) {
             bail!(
                 "cannot shift the clock of {}, which is linked statically; use a dynamically \

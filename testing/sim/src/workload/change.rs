@@ -14,6 +14,7 @@ use hstore_check::violation::Violations;
 use hstore_core::change::{self as store, ChangeFailure, Changed};
 use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
+use hstore_core::write_options::WriteOptions;
 use hstore_node::{Node, NodeError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -77,7 +78,7 @@ impl Clients {
                 Instant::now() + REQUEST_TIMEOUT,
             );
             node.add_function(&principal, name, module.into(), deadline)
-                .await?;
+                .await??;
         }
         Ok(())
     }
@@ -222,12 +223,11 @@ fn to_request(change: &Change) -> store::Change {
             name: name.to_owned(),
             argument,
         },
-        other => unreachable!("the workload does not use {other}"),
     };
     let query = match change.query {
         Query::NewValue => store::Query::NewValue,
         Query::OldValue => store::Query::OldValue,
-        _ => store::Query::Nothing,
+        Query::Nothing => store::Query::Nothing,
     };
     store::Change::new(change.key.clone(), function, query)
 }
@@ -246,10 +246,9 @@ impl Request for store::Change {
         deadline: Instant,
     ) -> Attempt<Self::Reply> {
         let (principal, id) = (client.principal(node), client.request_id(node));
-        match node
-            .change(&principal, self.clone(), id, &Limits::default(), deadline)
-            .await
-        {
+        let (options, limits) = (WriteOptions::default(), Limits::default());
+        let changed = node.change(&principal, self.clone(), id, options, &limits, deadline);
+        match changed.await.and_then(|it| it.map_err(NodeError::from)) {
             // Faults rarely strike between a commit and its response, so some responses are dropped.
             Ok(_lost) if client.rng().random_ratio(1, 30) => {
                 Attempt::Failed(ErrorCode::OutcomeUnknown)

@@ -10,7 +10,7 @@ use hstore_core::command::{Command, Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_core::key::KeyRange;
-use hstore_core::outcome::{Outcome, Refusal, Reply};
+use hstore_core::outcome::{Refusal, Reply};
 use hstore_core::range::RangeResult;
 use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};

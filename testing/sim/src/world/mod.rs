@@ -446,6 +446,7 @@ impl World {
         }
     }
 
+    /// Turns off the commits of followers for the whole cluster.
     pub async fn disable_follower_commit(&self) {
         let node = &self.running()[0];
         let set = node.set_option(

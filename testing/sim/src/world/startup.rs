@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use hstore_node::{
-    Env, Node, NodeConfig, NodeOptions, REPLACEMENTS_PER_DAY_MAX, RepairConfig, StartError,
-};
+use hstore_node::{Env, Node, NodeConfig, REPLACEMENTS_PER_DAY_MAX, RepairConfig, StartError};
 
 /// The memory that a node reports to the others.
 const MEMORY_BYTES: u64 = 2 << 30;
@@ -24,7 +22,7 @@ const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The parameters of one process.
 #[derive(Clone, Debug)]
 pub struct Startup {
-    pub(super) options: NodeOptions,
+    pub(super) options: NodeConfig,
     pub(super) has_adaptive_failover: bool,
     pub(super) replace_voter_after: Option<Duration>,
 }
@@ -32,7 +30,7 @@ pub struct Startup {
 impl Startup {
     /// Applies the server's defaults to `config`, scales them down, and then calls `hook`.
     pub fn new(config: NodeConfig, hook: impl FnOnce(&mut NodeConfig)) -> Startup {
-        let mut options = NodeOptions::for_server(config, Some(MEMORY_BYTES));
+        let mut options = config.for_server(Some(MEMORY_BYTES));
         options.segment_bytes /= SIZE_DIVISOR;
         if let Some(bytes) = &mut options.strict_quota_below_bytes {
             *bytes /= u64::from(SIZE_DIVISOR);
@@ -52,10 +50,8 @@ impl Startup {
 
     /// Reports a quarter of the usual memory, and sets the budget of the index.
     pub(super) fn with_less_memory(mut self, index_bytes_max: usize) -> Startup {
-        let scaled = NodeConfig::clone(&self.options);
-        self.options = self.options.with_memory(Some(MEMORY_BYTES / 4));
         // The other budgets keep the sizes that the hook has chosen.
-        *self.options = scaled;
+        self.options.memory_bytes = Some(MEMORY_BYTES / 4);
         self.options.index_bytes_max = index_bytes_max;
         self
     }
@@ -69,7 +65,7 @@ impl Startup {
         repair.replace_voter_after = self.replace_voter_after;
         // A run has the damage of many years.
         repair.replacements_per_day = REPLACEMENTS_PER_DAY_MAX;
-        let node = Node::start_supervised(self.options, env, move |_options| repair).await?;
+        let node = Node::start(self.options, env, Some(Box::new(move |_options| repair))).await?;
         // The server suspends it while the host is short of CPU, which a simulated one never is.
         node.set_adaptive_failover(self.has_adaptive_failover);
         Ok(node)

@@ -268,7 +268,7 @@ mod tests {
             let (at, revision) = (recorder.now(), Revision(1));
             recorder.watch_message(watcher.id, WatchMessage::Created { at, revision });
             let message = String::new();
-            let result = watcher.on_error(&recorder, &Error::Refused { code, message }, is_healed);
+            let result = watcher.on_error(&recorder, &Error::refused(code, message), is_healed);
             let violations = check_history(&recorder.finish()).violations;
             assert_eq!(result.is_err(), violations.has(Kind::WatchWrongEnd));
             result.is_err()

@@ -206,7 +206,7 @@ fn hash_in(
     memory: &mut Vec<Block>,
 ) -> Option<PasswordHash> {
     let salt: [u8; SALT_BYTES] = rand::random();
-    let hash = bcrypt_cost.and_then(|cost| bcrypt::hash_with_cost(password, cost, salt));
+    let hash = bcrypt_cost.and_then(|cost| bcrypt::hash(password, cost, salt));
     hash.or_else(|| {
         Some(PasswordHash::new(
             &Phc::new(password, &salt, memory)?.encode(),

@@ -98,7 +98,7 @@ impl ClusterService {
         let (host, tls) = (host_port(address), tls.as_ref());
         let sockets = resolve(host).await.unwrap_or_default();
         let probes = sockets.into_iter().map(|socket| async move {
-            let node = AdminClient::connect_with(socket, host, tls, None).await?;
+            let node = AdminClient::connect(socket, host, tls, None).await?;
             node.probe().await
         });
         let mut responses = join_all(probes).await.into_iter().flatten();

@@ -9,7 +9,7 @@ use hstore_core::id::NodeId;
 use hstore_proto::hstore::v1::discovery_client::DiscoveryClient;
 use hstore_proto::hstore::v1::{EnrollRequest, ProbeRequest, ProbeResponse};
 use hstore_proto::status::{self, Failure};
-use hstore_tls::{Port, Security, TlsMode, Trust};
+use hstore_tls::{Port, Protocol, Security, TlsMode, Trust};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -61,7 +61,10 @@ async fn enrollment_checks_the_token_against_the_replicated_document() {
     let (token, info) = secure.trust.create_token(HOUR, Vec::new()).unwrap();
     let short = Duration::from_secs(1);
     let (expiring, _info) = secure.trust.create_token(short, Vec::new()).unwrap();
-    let joiner = channel(secure.peer_address, Some(token.dialer().unwrap()));
+    let joiner = channel(
+        secure.peer_address,
+        Some(token.dialer(&Protocol::default()).unwrap()),
+    );
     let early = enroll(&joiner, "", token.secret()).await.unwrap_err();
     assert!(early.code.is_retryable(), "{early:?}");
 
@@ -150,7 +153,8 @@ async fn waiting_node_answers_only_probes() {
         assert_eq!(probe(&seed).await.observed, [5]);
         let code = outcome(&seed, "/hstore.v1.Discovery/Enroll").await;
         assert_eq!(code, Some(ErrorCode::NoQuorum));
-        let plaintext = hstore_client::AdminClient::connect(address, None).await;
+        let plaintext =
+            hstore_client::AdminClient::connect(address, &address.to_string(), None, None).await;
         assert_eq!(plaintext.unwrap_err().code, ErrorCode::TlsFailed);
         shutdown.cancel();
         within(serving).await.unwrap();

@@ -122,7 +122,9 @@ async fn stale_login_ends_a_watch_in_the_way_that_its_client_recovers_from() {
 #[tokio::test]
 async fn hashed_password_is_honored_or_refused_and_never_sets_an_empty_one() {
     let (world, root) = world_with_auth().await;
-    let hash = hstore_etcd_snapshot::password::hash("new", [1; 16]).unwrap();
+    let hash =
+        hstore_etcd_snapshot::password::hash("new", hstore_etcd_snapshot::password::COST, [1; 16])
+            .unwrap();
     let encoded = base64::engine::general_purpose::STANDARD.encode(hash.as_str());
     let change = async |name: &str, hash: &str| {
         let request = AuthUserChangePasswordRequest::default().with(|request| {

@@ -58,7 +58,10 @@ impl Bucket {
         restore_to(&data, &self.archive().await?, point).await?;
         let entries = std::fs::read_dir(data.path().join("snapshots")).unwrap();
         let mut paths = entries.map(|entry| entry.unwrap().path());
-        let file = SnapshotFile::open(&paths.find(|path| path.is_file()).unwrap())?;
+        let file = SnapshotFile::open(
+            &paths.find(|path| path.is_file()).unwrap(),
+            &hstore_encryption::Identities::default(),
+        )?;
         let (_machine, mut reader) = RecordReader::open(&file.read()?).unwrap();
         let blocks = std::iter::from_fn(|| reader.next_block().unwrap());
         Ok(blocks.flatten().map(|record| record.value).collect())

@@ -179,7 +179,7 @@ async fn start_node(disk: Arc<MemoryDisk>, configure: fn(&mut NodeConfig)) -> No
         seed: 1,
         gate: None,
     };
-    let node = Node::start(config, env).await.unwrap();
+    let node = Node::start(config, env, None).await.unwrap();
     wait_for_leadership(&node, true).await;
     node.caught_up(deadline()).await.unwrap();
     node

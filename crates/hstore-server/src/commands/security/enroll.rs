@@ -27,7 +27,7 @@ pub(crate) async fn run(args: &Enroll, output: Output) -> Result<Exit, CommandEr
         let error = command_error!(InvalidArgument, "the pre-shared secret is missing");
         return Err(error.hint("pass --secret-file FILE or set HSTORE_SECRET"));
     };
-    let secret = SharedSecret::new(&secret).map_err(security_error)?;
+    let secret = SharedSecret::new(&secret, &Protocol::default()).map_err(security_error)?;
     let trust = fetch_trust(&args.member, secret).await?;
     let admin = trust
         .issue_client(ROOT_USER, LIFETIME)
@@ -64,7 +64,7 @@ async fn fetch_trust(host: &str, secret: SharedSecret) -> Result<Trust, CommandE
         match probed {
             Ok(_node) => {
                 let (address, host) = (candidate.address, &candidate.host);
-                let member = AdminClient::connect_with(address, host, Some(&dialer), None).await?;
+                let member = AdminClient::connect(address, host, Some(&dialer), None).await?;
                 let response = member.enroll(Vec::new().into()).await?;
                 return Trust::decode(&response.trust).map_err(trust_error);
             }

@@ -9,9 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use hstore_client::UNKNOWN_CA_HINT;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls};
+use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls, UNKNOWN_CA_HINT};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_discovery::Candidate;
@@ -204,7 +203,7 @@ impl NodeCredentials<'_> {
         Ok(match (self.token, self.security.secret()) {
             (Some(token), _) => Some(
                 token
-                    .dialer_with(self.security.protocol())
+                    .dialer(self.security.protocol())
                     .map_err(security_error)?,
             ),
             (None, Some(secret)) => Some(secret.dialer()),
@@ -313,7 +312,7 @@ pub(super) async fn connect_with(
     for Candidate { host, address } in resolve_host(host).await? {
         let host = format!("{scheme}{host}");
         let login = login.clone();
-        attempts.push(async move { AdminClient::connect_with(address, &host, tls, login).await });
+        attempts.push(async move { AdminClient::connect(address, &host, tls, login).await });
     }
     let mut race = Race::new(attempts);
     while let Some(result) = race.next().await {
@@ -332,7 +331,7 @@ async fn probe(
     tls: Option<&Tls>,
 ) -> Result<ProbeResponse, CommandError> {
     let request = async {
-        AdminClient::connect_with(*address, host, tls, None)
+        AdminClient::connect(*address, host, tls, None)
             .await?
             .probe()
             .await

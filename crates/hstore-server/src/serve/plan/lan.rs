@@ -67,7 +67,8 @@ pub(super) async fn explain(
 
 async fn probe(node: LanNode) -> Option<Found> {
     let id = decode_cluster_id(&node.cluster_id).ok()?;
-    let client = AdminClient::lazy(node.address, PROBE_TIMEOUT).ok()?;
+    let client =
+        AdminClient::lazy(node.address, &node.address.to_string(), None, PROBE_TIMEOUT).ok()?;
     let uses_tls = match client.probe().await {
         Ok(identity) if identity.cluster_id == id.0 => false,
         Err(error) if error.code == ErrorCode::TlsFailed => true,

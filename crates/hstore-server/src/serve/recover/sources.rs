@@ -14,7 +14,7 @@ use hstore_node::{Identity, Stage, is_vote_outdated};
 use hstore_runtime::replay_target;
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, SnapshotHeader};
-use hstore_storage::store::{LogRange, Store, StoreError, StoreOptions, StoreSetup};
+use hstore_storage::store::{LogRange, Store, StoreConfig, StoreError, StoreLimits};
 use hstore_storage::wal::{Salvage, WalError, WalReader};
 use hstore_term::{CommandError, IoContext as _};
 
@@ -196,15 +196,14 @@ impl Sources {
         let (store, copy) = (self.data.join("store"), view.join("store"));
 
         let target = replay_target(view, cluster)?;
-        let setup = StoreSetup {
-            options: StoreOptions::default(),
+        let setup = StoreConfig {
+            limits: StoreLimits::default(),
             cluster_id: cluster,
             engines: target.engines,
             disk: target.disk,
             snapshots: view.join("snapshots"),
             log: LogRange::default(),
-        }
-        .into();
+        };
         self.synced = Store::watermark(&setup);
         if let Some(synced) = self.synced {
             if synced >= self.end {

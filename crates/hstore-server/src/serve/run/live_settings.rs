@@ -34,7 +34,7 @@ pub(super) async fn apply_changes(
         let details = server.registry_details(registry, &running);
         if running.name != name || registered.as_ref() != Some(&details) {
             (running.name, registered) = (name, Some(details.clone()));
-            if let Err(error) = registry.publish_with(&running, details) {
+            if let Err(error) = registry.publish(&running, details) {
                 tracing::debug!(%error, "failed to update the local registry");
             }
         }

@@ -111,7 +111,7 @@ pub(super) async fn become_ready(
     }
     let running = server.registry_entry();
     let details = server.registry_details(registry, &running);
-    if let Err(error) = registry.publish_with(&running, details) {
+    if let Err(error) = registry.publish(&running, details) {
         let dir = registry.dir().display();
         tracing::warn!(%error, folder = %dir, "failed to register the node for local discovery");
     }

@@ -21,7 +21,7 @@ pub(crate) fn register(registry: &Registry, entry: &RunningNode, details: Detail
         other.cluster_id == entry.cluster_id && other.node_id == entry.node_id
     };
     if !registry.running().iter().any(is_same) {
-        let _repeated_when_ready = registry.publish_with(entry, details);
+        let _repeated_when_ready = registry.publish(entry, details);
     }
     for former in own_records(registry, entry).filter(|it| !is_same(it)) {
         // With this PID, the record of another running process is left alone.
@@ -90,7 +90,9 @@ pub(crate) fn register_waiting(own: &ProbeResponse, data: &Path) {
         data: data.to_owned(),
         ..RunningNode::default()
     };
-    let _only_a_hint = Registry::for_current_user().waiting().publish(&entry);
+    let _only_a_hint = Registry::for_current_user()
+        .waiting()
+        .publish(&entry, Details::default());
 }
 
 pub(crate) fn registry_entry(

@@ -179,7 +179,7 @@ async fn stand_by(
     let (mut standby, mut entry) = (Standby::new(&server), server.registry_entry());
     entry.name = server.node.effective().name.to_string();
     // A new node that was still waiting for its cluster to form has not registered yet.
-    let _only_a_hint = registry.publish_with(&entry, server.registry_details(registry, &entry));
+    let _only_a_hint = registry.publish(&entry, server.registry_details(registry, &entry));
     let identity = server.identity.clone();
     let stopped = shut_down(server, ShutdownMode::Standby).await;
     standby.listen()?;

@@ -35,7 +35,7 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Security, CommandErro
         return Err(CommandError::new(ErrorCode::InvalidConfig, message));
     }
     let secret = secret
-        .map(|secret| SharedSecret::with_protocol(&secret, &tls.protocol))
+        .map(|secret| SharedSecret::new(&secret, &tls.protocol))
         .transpose();
     let mut security = Security::new(tls.protocol.clone(), secret.map_err(security_error)?);
     if settings.urls.has_etcd_peers {

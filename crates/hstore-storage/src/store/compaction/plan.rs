@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use hstore_core::id::Revision;
-use hstore_core::injected_bugs::ExtensionBug;
+use hstore_core::injected_bugs::Bug;
 use hstore_core::record::Position;
 
 use crate::store::MIN_POSITION;
@@ -229,7 +229,7 @@ impl Planner {
         let is_oldest = self.segments[..start]
             .iter()
             .all(|it| it.usage.dead_records == 0)
-            || ExtensionBug::TombstoneDroppedEarly.is_enabled();
+            || Bug::TombstoneDroppedEarly.is_enabled();
         Plan::Rewrite {
             inputs: self.segments[start..=end].to_vec(),
             horizon: if is_oldest { swept } else { horizon },

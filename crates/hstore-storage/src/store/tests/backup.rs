@@ -79,9 +79,9 @@ pub(super) fn new_cluster() -> NewCluster {
 
 /// Opens a store from the initial snapshot on `disk`.
 pub(super) fn open_store(disk: Arc<MemoryDisk>) -> Store {
-    let mut setup = setup(small_options(), Arc::new(MemorySource::new()), disk);
+    let mut setup = setup(small_limits(), Arc::new(MemorySource::new()), disk);
     setup.cluster_id = new_cluster().cluster_id;
-    let (store, outcome) = Store::open_with(setup).unwrap();
+    let (store, outcome) = Store::open(setup).unwrap();
     assert_eq!(outcome, rebuilt(RebuildReason::Missing));
     store
 }

@@ -107,7 +107,7 @@ fn guard_pauses_compaction() {
 
 #[test]
 fn small_flushes_extend_the_last_block() {
-    let mut world = World::with(|options| options.block_bytes = 4096);
+    let mut world = World::with(|limits| limits.block_bytes = 4096);
     for n in 0..400u32 {
         let value = n.wrapping_mul(2_654_435_761);
         world.run([put(&n.to_be_bytes(), &value.to_be_bytes())]);

@@ -5,7 +5,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::range::Range;
 
-use super::super::{Attempt, Store, StoreOptions, Unbounded};
+use super::super::{Attempt, Store, StoreLimits, Unbounded};
 use super::world::*;
 use crate::disk::memory::Operation;
 use crate::disk::memory::rng::mix;
@@ -25,10 +25,10 @@ fn compressible(key: u8) -> Vec<u8> {
     chunks.flat_map(|chunk| chunk.repeat(2)).collect()
 }
 
-fn options(cache_bytes: u64) -> StoreOptions {
-    StoreOptions {
+fn options(cache_bytes: u64) -> StoreLimits {
+    StoreLimits {
         cache_bytes,
-        ..StoreOptions::default()
+        ..StoreLimits::default()
     }
 }
 
@@ -82,7 +82,7 @@ fn previous_value_is_read_without_blocking_within_limit() {
     let store = world.store();
     store.flush().unwrap();
     let (next, mut misses_left) = (Revision(store.revision().0 + 1), 1);
-    let mut previous = || store.try_previous_within(b"key", next, &mut misses_left);
+    let mut previous = || store.try_previous(b"key", next, &mut misses_left);
     assert_eq!(previous().unwrap().unwrap().value, incompressible(0));
     assert_eq!(previous(), None);
 }
@@ -206,7 +206,7 @@ fn damaged_extent_is_never_returned() {
             Arc::new(engines),
             World::new().disk,
         );
-        let (store, _outcome) = Store::open_with(setup).unwrap();
+        let (store, _outcome) = Store::open(setup).unwrap();
         apply(&store, 0, (0..3).map(|key| put(&[key], &value(key))));
         store.flush().unwrap();
         assert_eq!(read(&store, &get(&[0])).records[0].value, value(0));

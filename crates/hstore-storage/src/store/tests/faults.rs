@@ -11,7 +11,7 @@ use crate::disk::memory::Fault;
 use crate::disk::memory::Operation::{Folder, Sync, SyncFolder, Write};
 use crate::engine::{EngineSource, WriteBatch};
 use crate::store::metadata::STATE_KEY;
-use crate::store::{OpenOutcome, Progress, Store, StoreOptions};
+use crate::store::{OpenOutcome, Progress, Store, StoreLimits};
 
 /// Runs `operation` with a power cut at each access, and then with an error at each change to the
 /// disk. `recover` runs after the first restart.
@@ -118,7 +118,7 @@ fn interrupted_installation_leaves_the_old_or_the_new_store() {
     world.disk.fail(SyncFolder, 2, Fault::Broken);
     install(world.store(), &bytes).unwrap_err();
     world.store = None;
-    let (store, _) = Store::open_with(world.setup()).unwrap();
+    let (store, _) = Store::open(world.setup()).unwrap();
     assert_eq!(store.applied().0, leader.model.applied);
 }
 
@@ -149,7 +149,7 @@ fn closed_store_is_reused_after_a_power_loss() {
 
 /// Returns the state that an earlier release leaves when it is killed during a flush.
 fn released() -> World {
-    let mut world = World::with(|options| *options = StoreOptions::default()).filled();
+    let mut world = World::with(|limits| *limits = StoreLimits::default()).filled();
     world.run([put(b"fills a block", &noise(0, 9000))]);
     world.store().flush().unwrap();
     let active = world.store().active_engine().unwrap();
@@ -164,7 +164,7 @@ fn released() -> World {
     marker.extend(crc32c::crc32c(&marker).to_le_bytes());
     world.engines.save_marker(active.number, &marker).unwrap();
     assert!(world.file_sizes().is_empty());
-    world.options.block_bytes = 256;
+    world.limits.block_bytes = 256;
     world
 }
 
@@ -174,11 +174,11 @@ fn released_engine_is_migrated_despite_interruptions() {
         assert!(world.store().engine_file_bytes() < 1024);
         assert_eq!(world.file_sizes().len(), world.segments().len());
     };
-    interrupt(released, |it| Store::open_with(it.setup()), assert_migrated);
+    interrupt(released, |it| Store::open(it.setup()), assert_migrated);
     for accesses in 0..30 {
         let mut world = released();
         world.disk.cut_power_after(accesses);
-        drop(Store::open_with(world.setup()));
+        drop(Store::open(world.setup()));
         assert_eq!(world.crash(), OpenOutcome::Reused);
         assert_migrated(&world);
         world.check_keys();

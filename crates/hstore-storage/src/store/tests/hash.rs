@@ -6,7 +6,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::Refusal;
 
-use super::super::{HashWalk, KeyHash, Progress, Store, StoreOptions};
+use super::super::{HashWalk, KeyHash, Progress, Store, StoreLimits};
 use super::world::*;
 
 fn hash(store: &Arc<Store>, revision: i64) -> Result<KeyHash, Refusal> {
@@ -41,8 +41,8 @@ fn half_compacted_world() -> World {
 }
 
 /// Replays the world's log into a new store with the given options.
-fn replica(world: &World, options: StoreOptions) -> Arc<Store> {
-    let store = World::with(|small| *small = options).store.unwrap();
+fn replica(world: &World, limits: StoreLimits) -> Arc<Store> {
+    let store = World::with(|small| *small = limits).store.unwrap();
     world.replay(&store);
     Arc::new(store)
 }
@@ -50,8 +50,8 @@ fn replica(world: &World, options: StoreOptions) -> Arc<Store> {
 #[test]
 fn hash_is_independent_of_block_layout_and_compaction_progress() {
     let mut world = half_compacted_world();
-    let unflushed = replica(&world, StoreOptions::default());
-    let mut options = small_options();
+    let unflushed = replica(&world, StoreLimits::default());
+    let mut options = small_limits();
     options.block_bytes = 5000;
     let large_blocks = replica(&world, options);
     large_blocks.flush().unwrap();
@@ -82,7 +82,7 @@ fn hash_is_independent_of_block_layout_and_compaction_progress() {
 #[test]
 fn hashing_pauses_compaction_and_ignores_later_writes() {
     let world = half_compacted_world();
-    let store = replica(&world, small_options());
+    let store = replica(&world, small_limits());
     store.flush().unwrap();
     let expected = hash(&store, 0).unwrap();
     let mut walk = HashWalk::begin(Arc::clone(&store), Revision(0))

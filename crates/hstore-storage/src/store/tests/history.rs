@@ -7,7 +7,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::record::Record;
 
-use super::super::{HistoryChunk, HistoryRead, Store, StoreOptions};
+use super::super::{HistoryChunk, HistoryRead, Store, StoreLimits};
 use super::model::Model;
 use super::world::{World, compact, delete, noise, put};
 use crate::disk::memory::Operation;
@@ -73,7 +73,9 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
         }
         for name in records.iter().map(|record| &record.key).take(5) {
             let result = read_all(from, |from| {
-                store.key_changes_from(name, from, 300).unwrap()
+                store
+                    .changes_from(&[KeyRange::One(name.clone())], from, 300)
+                    .unwrap()
             });
             let selects = |record: &Record| record.key == name;
             let expected = expected(from, &selects);
@@ -105,7 +107,7 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
         let newest = history.rfind(|older| older.meta.mod_revision <= before);
         let newest = newest.filter(|older| before >= compacted && !older.meta.is_tombstone());
         assert_eq!(store.previous(&record.key, at).unwrap(), newest.cloned());
-        if let Some(previous) = store.try_previous(&record.key, at) {
+        if let Some(previous) = store.try_previous(&record.key, at, &mut 1) {
             assert_eq!(previous, newest.cloned());
         }
     }
@@ -113,7 +115,7 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
 
 #[test]
 fn chunk_never_splits_a_revision() {
-    let mut world = World::with(|options| options.recent_bytes_max = 1 << 20);
+    let mut world = World::with(|limits| limits.recent_bytes_max = 1 << 20);
     for n in 0..200u8 {
         world.run([put(&[b'k', n], &[n; 30])]);
     }
@@ -141,7 +143,7 @@ fn tail_returns_buffered_records_after_compaction() {
     assert_eq!(tail.records.len(), 3);
     let result = store.changes_from(&[KeyRange::all()], Revision(2), 1000);
     assert_eq!(result.unwrap(), HistoryRead::Compacted(Revision(4)));
-    let result = store.key_changes_from(&"a".into(), Revision(3), 1000);
+    let result = store.changes_from(&[KeyRange::One("a".into())], Revision(3), 1000);
     assert_eq!(result.unwrap(), HistoryRead::Compacted(Revision(4)));
     store.flush().unwrap();
     assert_eq!(store.tail(Revision(2), usize::MAX), None);
@@ -205,16 +207,18 @@ fn key_history_stops_fetching_values_once_chunk_is_full() {
     world.run((0..100).map(|n| put(b"k", &[n])));
     let store = world.store();
     let before = store.stats().recent_hits;
-    store.key_changes_from(&"k".into(), Revision(2), 1).unwrap();
+    store
+        .changes_from(&[KeyRange::One("k".into())], Revision(2), 1)
+        .unwrap();
     assert_eq!(store.stats().recent_hits - before, 1);
 }
 
 #[test]
 fn changes_of_a_range_are_read_without_the_values_of_other_keys() {
     let mut world = World::with(|options| {
-        *options = StoreOptions {
+        *options = StoreLimits {
             cache_bytes: 0,
-            ..StoreOptions::default()
+            ..StoreLimits::default()
         };
     });
     let key = |prefix: &str, n: u64| format!("{prefix}/{n:05}").into_bytes();

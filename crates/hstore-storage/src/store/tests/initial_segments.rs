@@ -49,9 +49,9 @@ fn offered_dir() -> PathBuf {
 fn member(seeds: &[u64]) -> (Store, Arc<MemoryDisk>) {
     let disk = Arc::new(MemoryDisk::new());
     write(&disk, &offered_dir(), seeds).write_offer().unwrap();
-    let mut setup = setup(small_options(), Arc::new(MemorySource::new()), disk.clone());
+    let mut setup = setup(small_limits(), Arc::new(MemorySource::new()), disk.clone());
     setup.cluster_id = new_cluster().cluster_id;
-    (Store::open_with(setup).unwrap().0, disk)
+    (Store::open(setup).unwrap().0, disk)
 }
 
 fn snapshot_for(member: &Store) -> Vec<u8> {

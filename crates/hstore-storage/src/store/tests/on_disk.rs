@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::super::{LogRange, OpenOutcome, RebuildReason, Store, StoreConfig, StoreOptions};
+use super::super::{LogRange, OpenOutcome, RebuildReason, Store, StoreConfig, StoreLimits};
 use super::world::*;
 use crate::engine::contract::copy_dir;
 use crate::engine::directory::DirectorySource;
@@ -41,9 +41,9 @@ impl Fixture {
     fn setup_in(&self, dir: &Path, log: LogRange) -> StoreConfig {
         let boot_id = Arc::clone(&self.boot_id);
         let engines = DirectorySource::open(dir, move || boot_id.lock().unwrap().clone()).unwrap();
-        let options = StoreOptions {
+        let options = StoreLimits {
             block_bytes: 16 * 1024,
-            ..StoreOptions::default()
+            ..StoreLimits::default()
         };
         let setup = setup(options, Arc::new(engines), self.world.disk.clone());
         StoreConfig { log, ..setup }
@@ -51,8 +51,7 @@ impl Fixture {
 
     /// Opens the store, replays the log and compares the result with the model.
     fn open_in(&self, dir: &Path) -> (Store, OpenOutcome) {
-        let (store, outcome) =
-            Store::open_with(self.setup_in(dir, self.world.log_range())).unwrap();
+        let (store, outcome) = Store::open(self.setup_in(dir, self.world.log_range())).unwrap();
         self.world.replay(&store);
         self.check(&store);
         (store, outcome)
@@ -151,7 +150,7 @@ fn snapshot_installs_into_another_sled_store() {
     let (store, _) = fixture.open();
     let (path, header) = store.write_snapshot().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (other, _) = Store::open_with(fixture.setup_in(dir.path(), LogRange::default())).unwrap();
+    let (other, _) = Store::open(fixture.setup_in(dir.path(), LogRange::default())).unwrap();
     // Opening already loaded the snapshot from the shared disk. Install it again anyway.
     assert_eq!(other.install_snapshot(&path).unwrap(), header);
     fixture.check(&other);

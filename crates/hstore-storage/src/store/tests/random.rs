@@ -221,7 +221,7 @@ fn run_steps(mut world: World, steps: &[Step]) {
         world
             .store()
             .set_compression(!world.store().uses_manifests());
-        assert!(world.store().stats().cache_bytes <= world.options.cache_bytes);
+        assert!(world.store().stats().cache_bytes <= world.limits.cache_bytes);
     }
     world.check();
     world.maintain_all();

@@ -4,7 +4,7 @@ use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::range::Range;
 
-use super::super::StoreOptions;
+use super::super::StoreLimits;
 use super::world::*;
 
 /// Returns whether `key` can be read without the disk.
@@ -16,7 +16,7 @@ fn in_memory(world: &World, key: &[u8]) -> bool {
 #[test]
 fn flushing_on_demand_bounds_write_buffer() {
     let mut world = World::new();
-    let max = world.options.recent_bytes_max as u64;
+    let max = world.limits.recent_bytes_max as u64;
     for n in 0..500u32 {
         world.run([put(&n.to_be_bytes(), &[7; 200])]);
         if world.store().needs_flush() {
@@ -25,7 +25,7 @@ fn flushing_on_demand_bounds_write_buffer() {
         }
         let stats = world.store().stats();
         assert!(stats.recent_bytes <= max + 1024, "{stats:?}");
-        assert!(stats.cache_bytes <= world.options.cache_bytes, "{stats:?}");
+        assert!(stats.cache_bytes <= world.limits.cache_bytes, "{stats:?}");
     }
     assert!(world.store().stats().blocks > 100);
     world.check();
@@ -33,7 +33,7 @@ fn flushing_on_demand_bounds_write_buffer() {
 
 #[test]
 fn try_range_declines_reads_that_need_disk() {
-    let mut world = World::with(|options| options.cache_bytes = 0);
+    let mut world = World::with(|limits| limits.cache_bytes = 0);
     world.run([put(b"key", b"value")]);
     assert!(in_memory(&world, b"key"), "served from the write buffer");
     world.store().flush().unwrap();
@@ -79,7 +79,7 @@ fn superseded_values_are_evicted_from_cache() {
 
 #[test]
 fn returned_value_does_not_pin_its_block() {
-    let mut world = World::with(|options| options.block_bytes = 64 * 1024);
+    let mut world = World::with(|limits| limits.block_bytes = 64 * 1024);
     world.run((0..100u8).map(|n| put(&[n], &[n; 500])));
     world.reopen();
     let value = read(world.store(), &get(&[7])).records[0].value.clone();
@@ -90,7 +90,7 @@ fn returned_value_does_not_pin_its_block() {
 
 #[test]
 fn large_range_is_scanned_completely_in_order() {
-    let mut world = World::with(|options| *options = StoreOptions::default());
+    let mut world = World::with(|limits| *limits = StoreLimits::default());
     let names: Vec<_> = (0..3000u32).map(u32::to_be_bytes).collect();
     world.run(names.iter().map(|name| put(name, b"v")));
     world.run([delete(KeyRange::Span {
@@ -111,7 +111,7 @@ fn large_range_is_scanned_completely_in_order() {
 
 #[test]
 fn large_delete_is_atomic() {
-    let mut world = World::with(|options| *options = StoreOptions::default());
+    let mut world = World::with(|limits| *limits = StoreLimits::default());
     world.run((0..5000u32).map(|n| put(&n.to_be_bytes(), b"v")));
     let outcomes = world.run([delete(KeyRange::all())]);
     assert_eq!(outcomes.len(), 1);

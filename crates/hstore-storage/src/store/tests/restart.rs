@@ -33,7 +33,7 @@ fn current(world: &World) -> EngineNumber {
 fn clean_shutdown_needs_no_replay() {
     let mut world = half_flushed_world();
     world.store.take().unwrap().close().unwrap();
-    let (store, outcome) = Store::open_with(world.setup()).unwrap();
+    let (store, outcome) = Store::open(world.setup()).unwrap();
     assert_eq!(outcome, OpenOutcome::Reused);
     assert_matches_model(&store, &world.model);
     world.store = Some(store);
@@ -46,7 +46,7 @@ fn process_crash_preserves_flushed_state() {
     let mut world = half_flushed_world();
     let flushed = world.store().stats().flushed;
     drop(world.store.take());
-    let (store, outcome) = Store::open_with(world.setup()).unwrap();
+    let (store, outcome) = Store::open(world.setup()).unwrap();
     assert_eq!(outcome, OpenOutcome::Reused);
     assert_eq!(store.applied().0, flushed);
     assert_eq!(flushed.map(|id| id.index), Some(LogIndex(50)));
@@ -166,7 +166,7 @@ fn engine_outside_log_range_is_rebuilt() {
         world.store.take().unwrap().close().unwrap();
         let mut setup = world.setup();
         setup.log = LogRange { purged, last };
-        let (store, outcome) = Store::open_with(setup).unwrap();
+        let (store, outcome) = Store::open(setup).unwrap();
         assert_eq!(outcome, expected, "purged {purged:?}, last {last:?}");
         assert_matches_model(&store, &world.model);
     }
@@ -182,7 +182,7 @@ fn gap_between_snapshot_and_log_fails_open() {
     drop(world.store.take());
     world.engines.crash_machine();
     assert!(world.disk.flip(&path, 300, 1));
-    match Store::open_with(world.setup()) {
+    match Store::open(world.setup()) {
         Err(error @ StoreError::Gap { purged, snapshot }) => {
             assert!(error.to_string().ends_with("(index 99)"), "{error}");
             assert_eq!((purged, snapshot), (LogIndex(100), Some(LogIndex(99))));

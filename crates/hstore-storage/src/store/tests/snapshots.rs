@@ -80,7 +80,7 @@ fn installed_snapshot_reproduces_source_store() {
     store.close().unwrap();
     let mut setup = replica.setup();
     setup.log = world.log_range();
-    let (store, outcome) = Store::open_with(setup).unwrap();
+    let (store, outcome) = Store::open(setup).unwrap();
     assert_eq!(outcome, OpenOutcome::Reused);
     assert_matches_model(&store, &world.model);
 }
@@ -154,7 +154,7 @@ fn foreign_or_damaged_snapshot_is_rejected_without_effect() {
     replica.store = None;
     let mut foreign = replica.setup();
     foreign.cluster_id = ClusterId(5);
-    match Store::open_with(foreign).err() {
+    match Store::open(foreign).err() {
         Some(StoreError::ForeignSnapshot {
             found, expected, ..
         }) => assert_eq!((found, expected), (CLUSTER, ClusterId(5))),

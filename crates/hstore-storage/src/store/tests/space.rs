@@ -21,7 +21,7 @@ fn assert_bounded(retained: u64, commands: impl Fn(u64) -> Vec<Command>) {
     let retained = retained + 100 * (400 + OVERHEAD);
     for only_flushes in [false, true] {
         let world = World::with_manifests(256);
-        let (store, segment_bytes) = (world.store(), world.setup().segment_bytes);
+        let (store, segment_bytes) = (world.store(), world.setup().limits.segment_bytes);
         apply(store, 1, (0..100).map(|key| write(key, key, 400)));
         for step in 2..2000 {
             let mut commands = commands(step);
@@ -91,7 +91,7 @@ fn large_dead_values_among_small_live_ones_are_collected() {
             if !only_flushes {
                 world.maintain_all();
             }
-            let limit = 2 * 16 * n * 25 + 4 * world.setup().segment_bytes;
+            let limit = 2 * 16 * n * 25 + 4 * world.setup().limits.segment_bytes;
             assert!(store.segment_bytes() <= limit, "{n}, {only_flushes}");
         }
     }

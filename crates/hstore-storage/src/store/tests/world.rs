@@ -20,7 +20,7 @@ use hstore_core::version::ClusterVersion;
 
 use super::super::{
     ApplyItem, LogRange, OpenOutcome, Progress, RebuildReason, Store, StoreConfig, StoreFault,
-    StoreOptions,
+    StoreLimits,
 };
 use super::model::Model;
 use crate::disk::memory::MemoryDisk;
@@ -33,11 +33,12 @@ use crate::store::block_directory::SegmentEntry;
 pub(super) const CLUSTER: ClusterId = ClusterId(0x00c1_a57e_4000_0001);
 
 /// Returns small limits, so that a few records exercise every code path.
-pub(super) fn small_options() -> StoreOptions {
-    StoreOptions {
+pub(super) fn small_limits() -> StoreLimits {
+    StoreLimits {
         cache_bytes: 16 * 1024,
         recent_bytes_max: 8 * 1024,
         block_bytes: 600,
+        ..StoreLimits::default()
     }
 }
 
@@ -132,7 +133,7 @@ pub(super) fn batch_at(
 pub(super) struct World {
     pub(super) engines: Arc<MemorySource>,
     pub(super) disk: Arc<MemoryDisk>,
-    pub(super) options: StoreOptions,
+    pub(super) limits: StoreLimits,
     /// All entries, including purged ones.
     pub(super) log: Vec<(LogId, ApplyItem)>,
     /// The outcomes of each entry in `log`.
@@ -148,21 +149,21 @@ impl World {
         World::with(|_| {})
     }
 
-    /// Creates a world whose options are [`small_options`] with `edit` applied.
-    pub(super) fn with(edit: impl FnOnce(&mut StoreOptions)) -> World {
+    /// Creates a world whose options are [`small_limits`] with `edit` applied.
+    pub(super) fn with(edit: impl FnOnce(&mut StoreLimits)) -> World {
         let disk = Arc::new(MemoryDisk::new());
         disk.create_dir_all(&snapshot_dir()).unwrap();
         let mut world = World {
             engines: Arc::new(MemorySource::new()),
             disk,
-            options: small_options(),
+            limits: small_limits(),
             log: Vec::new(),
             outcomes: Vec::new(),
             purged: None,
             store: None,
             model: Model::default(),
         };
-        edit(&mut world.options);
+        edit(&mut world.limits);
         assert_eq!(world.open(), OpenOutcome::Empty);
         world
     }
@@ -170,7 +171,7 @@ impl World {
     /// Creates a world whose first entry enables manifests. Blocks of 256 bytes give segments of
     /// 8 KiB.
     pub(super) fn with_manifests(block_bytes: usize) -> World {
-        let mut world = World::with(|options| options.block_bytes = block_bytes);
+        let mut world = World::with(|limits| limits.block_bytes = block_bytes);
         world.log.push((log_id(1, 0), ApplyItem::Blank));
         world.outcomes.push(Vec::new());
         world.model.applied = Some(log_id(1, 0));
@@ -221,7 +222,7 @@ impl World {
     pub(super) fn setup(&self) -> StoreConfig {
         StoreConfig {
             log: self.log_range(),
-            ..setup(self.options, self.engines.clone(), self.disk.clone())
+            ..setup(self.limits, self.engines.clone(), self.disk.clone())
         }
     }
 
@@ -237,7 +238,7 @@ impl World {
 
     /// Opens the store and replays the unapplied entries, as a node does.
     pub(super) fn open(&mut self) -> OpenOutcome {
-        let (store, outcome) = Store::open_with(self.setup()).unwrap();
+        let (store, outcome) = Store::open(self.setup()).unwrap();
         self.replay(&store);
         self.store = Some(store);
         outcome
@@ -361,18 +362,18 @@ pub(super) fn snapshot_dir() -> PathBuf {
 }
 
 pub(super) fn setup(
-    options: StoreOptions,
+    limits: StoreLimits,
     engines: Arc<dyn EngineSource>,
     disk: Arc<dyn Disk>,
 ) -> StoreConfig {
     StoreConfig {
-        cache_bytes: options.cache_bytes,
-        recent_bytes_max: options.recent_bytes_max,
-        block_bytes: options.block_bytes,
-        // Tests with small blocks fill several segments with little data.
-        segment_bytes: (options.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
-        // Loading takes several batches, and an installation frees the old index.
-        index_bytes_max: options.recent_bytes_max,
+        limits: StoreLimits {
+            // Tests with small blocks fill several segments with little data.
+            segment_bytes: (limits.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
+            // Loading takes several batches, and an installation frees the old index.
+            index_bytes_max: limits.recent_bytes_max,
+            ..limits
+        },
         cluster_id: CLUSTER,
         engines,
         disk,
@@ -383,7 +384,7 @@ pub(super) fn setup(
 
 /// Returns a standalone store with the default options.
 pub(in crate::store) fn empty_store() -> Store {
-    let world = World::with(|options| *options = StoreOptions::default());
+    let world = World::with(|limits| *limits = StoreLimits::default());
     world.store.unwrap()
 }
 

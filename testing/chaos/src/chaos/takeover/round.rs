@@ -103,7 +103,7 @@ fn start_etcd(programs: &Programs, plan: &Plan) -> Result<Fleet> {
         proxied: matches!(plan.fault, Some(Fault::NoIncoming | Fault::NoOutgoing)),
         ..programs.etcd_fleet(members)
     };
-    let mut fleet = Fleet::prepare_with_tls(&config, plan.uses_tls)?;
+    let mut fleet = Fleet::prepare(&config, plan.uses_tls)?;
     // Only peers use the proxy.
     fleet.endpoints = fleet.addresses().iter().map(|node| node.client).collect();
     for index in 0..members {

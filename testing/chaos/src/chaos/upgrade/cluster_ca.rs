@@ -14,7 +14,7 @@ const AS_APP: &str = "--cacert app/ca.pem --cert app/cert.pem --key app/key.pem"
 /// Fails unless the `old` release honors what the `new` one has issued and revoked.
 pub(super) async fn check(old: &Path, new: &Path) -> Result<()> {
     println!("upgrade: rolling back a node with a cluster CA");
-    let fleet = Fleet::prepare(&FleetConfig::new(old.to_owned(), 1))?;
+    let fleet = Fleet::prepare(&FleetConfig::new(old.to_owned(), 1), false)?;
     let programs = Programs::for_fleet(&fleet, None);
     let mut node = fleet.node(0);
     node.flags.push("--tls".to_owned());

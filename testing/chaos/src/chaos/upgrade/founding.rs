@@ -15,7 +15,7 @@ const FOUNDER_ID: u64 = 1;
 pub(super) async fn check(old: &Path, new: &Path) -> Result<()> {
     println!("upgrade: forming a cluster from both releases");
     for _ in 0..ATTEMPTS {
-        let fleet = Fleet::prepare(&FleetConfig::new(new.to_owned(), NODES as u32))?;
+        let fleet = Fleet::prepare(&FleetConfig::new(new.to_owned(), NODES as u32), false)?;
         let seeds: Vec<_> = fleet.endpoints.iter().map(ToString::to_string).collect();
         old.clone_into(&mut fleet.node(0).server);
         for index in 0..NODES {
