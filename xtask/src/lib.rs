@@ -15,7 +15,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
 pub mod baseline;
-mod code_size;
 mod dist;
 mod metadata;
 mod portability;
@@ -39,7 +38,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ("bench", "hstore-bench", "Run one of the benchmarks"),
     ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
     ("clients", "hstore-interop", "Run third-party clients"),
-    ("cluster", "hstore-chaos", "Show a local cluster recovering"),
     ("failover", "hstore-chaos", "Measure write downtime"),
     ("host-faults", "hstore-chaos", "Test descriptors and clocks"),
     (
@@ -64,8 +62,6 @@ const TOOLS: &[(&str, &str, &str)] = &[
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", version)]
 enum Task {
-    /// Show how much machine code each crate generates, which determines the build time.
-    CodeSize(code_size::Options),
     /// Run the systemd unit, the images, the chart and the alerts in private namespaces. Needs root.
     DeployCheck(dist::deploy::Options),
     /// Build the tarball, the Debian package, the RPM and their list of dependencies.
@@ -105,11 +101,6 @@ pub fn run() -> Result<()> {
         .skip(1)
         .find(|word| word != "help")
         .unwrap_or_default();
-    let name = if is_benchmark_alias(&name.to_string_lossy()) {
-        "bench".into()
-    } else {
-        name
-    };
     if let Some((_, binary, _)) = TOOLS.iter().find(|(task, ..)| name == *task) {
         return shell::exec(&shell::build("dev", &[binary])?.join(binary), &[]);
     }
@@ -117,7 +108,6 @@ pub fn run() -> Result<()> {
         .iter()
         .map(|(task, _, summary)| Command::new(task).about(summary));
     match Task::from_arg_matches(&Task::command().subcommands(tools).get_matches())? {
-        Task::CodeSize(options) => code_size::run(&options),
         Task::DeployCheck(options) => dist::deploy::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Fix => verify::fix(),
@@ -130,9 +120,4 @@ pub fn run() -> Result<()> {
         Task::Tidy => tidy::run(),
         Task::Verify(options) => verify::run(&options),
     }
-}
-
-/// Returns whether `task` looks like a benchmark's released name, which `hstore-bench` resolves.
-fn is_benchmark_alias(task: &str) -> bool {
-    task.starts_with("bench-") || matches!(task, "count" | "scale" | "tls-cost")
 }

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use crate::shell;
 
 /// Arguments of `cargo xtask`, one run per entry. Each tool tests that it accepts its entries.
-pub const RUNS: [&str; 9] = [
+pub const RUNS: &[&str] = &[
     "sim --seeds 1000",
     "sim --scenario all --seeds 20",
     "sim replay --seed 1 --seeds 100",
@@ -20,10 +20,6 @@ pub const RUNS: [&str; 9] = [
     "chaos --duration 10m --nodes 5",
     "kubernetes --rounds 10",
     "upgrade --hold 1m",
-];
-
-/// Further runs of the tools. The length of [`RUNS`] is part of a released interface.
-pub const ADDITIONAL_RUNS: &[&str] = &[
     "sim --from 1001 --seeds 1000",
     "sim --from 2001 --seeds 1000",
     "sim --from 3001 --seeds 1000",
@@ -74,7 +70,7 @@ pub(crate) enum Size {
 /// Returns the name of each run, and its arguments of `cargo`. The runs of a task are numbered.
 pub(crate) fn runs() -> Vec<(String, String)> {
     let (mut runs, mut counts) = (Vec::new(), BTreeMap::new());
-    for run in OWN_RUNS.iter().chain(&RUNS).chain(ADDITIONAL_RUNS) {
+    for run in OWN_RUNS.iter().chain(RUNS) {
         let task = run.split(' ').next().unwrap_or_default();
         let number = counts.entry(task).or_insert(0);
         *number += 1;

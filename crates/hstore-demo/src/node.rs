@@ -20,16 +20,9 @@ use super::slow_disk::{DiskMode, SyncThrottle, ThrottledDisk};
 
 const JOIN_FLAG: &str = "--join";
 
-/// Returns the dialer of a node's peer connections. It identifies the node to the demo's proxy by
-/// the `source` address if there is one, and otherwise by its `number`.
-pub fn peer_dialer(number: u8, source: Option<IpAddr>) -> Arc<dyn Dial> {
-    match source {
-        Some(_) => Arc::new(Tcp {
-            source,
-            ..Tcp::default()
-        }),
-        None => Arc::new(GreetingDialer(number)),
-    }
+/// Returns the dialer of a node's peer connections, which tells the demo's proxy the node's `number`.
+pub fn peer_dialer(number: u8) -> Arc<dyn Dial> {
+    Arc::new(GreetingDialer(number))
 }
 
 struct GreetingDialer(u8);
@@ -97,18 +90,15 @@ pub fn reexec() -> CommandError {
 }
 
 #[tokio::test]
-async fn dialer_greets_only_without_a_source_address() {
+async fn dialer_greets_the_proxy() {
     use tokio::io::AsyncReadExt as _;
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let greeting = hstore_links::greeting(7);
-    for (source, expected) in [(None, &greeting[..]), (Some(address.ip()), &[])] {
-        let wire = peer_dialer(7, source).dial(&address.to_string()).await;
-        drop(wire.unwrap());
-        let (mut socket, _) = listener.accept().await.unwrap();
-        let mut received = Vec::new();
-        socket.read_to_end(&mut received).await.unwrap();
-        assert_eq!(received, expected);
-    }
+    let wire = peer_dialer(7).dial(&address.to_string()).await;
+    drop(wire.unwrap());
+    let (mut socket, _) = listener.accept().await.unwrap();
+    let mut received = Vec::new();
+    socket.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, hstore_links::greeting(7));
 }

@@ -1,6 +1,6 @@
 //! Times the microbenchmark workloads: `cargo bench -p hstore-storage --features micro [NAME]`.
 //!
-//! Timings are noisy, so regressions are checked by instruction count (`cargo xtask count`).
+//! Timings are noisy, so regressions are checked by instruction count (`cargo xtask bench count`).
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,

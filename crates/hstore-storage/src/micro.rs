@@ -1,5 +1,5 @@
 //! Microbenchmark workloads for the steps of the request path. `cargo bench` times them and `cargo
-//! xtask count` counts their instructions.
+//! xtask bench count` counts their instructions.
 //!
 //! Built only for tests and with the `micro` feature. Workloads must not use real files, so that
 //! instruction counts are the same on every host.

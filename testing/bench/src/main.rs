@@ -70,8 +70,7 @@ fn benchmarks() -> Vec<Benchmark> {
     vec![
         Benchmark::new("apiserver", apiserver::measure)
             .about("Compare hstore with etcd under a real kube-apiserver")
-            .with(&[Stores, Authenticated, Rounds("3"), WholeSeconds("30", 1200)])
-            .released_as(&["bench-apiserver"]),
+            .with(&[Stores, Authenticated, Rounds("3"), WholeSeconds("30", 1200)]),
         Benchmark::new("backup", backup::measure)
             .about("Compare put latency with and without continuous backup")
             .with(&[
@@ -79,48 +78,40 @@ fn benchmarks() -> Vec<Benchmark> {
                 WholeSeconds("5", 600),
                 Keys("10000"),
                 Unpublished,
-            ])
-            .released_as(&["bench-backup"]),
+            ]),
         Benchmark::new("basic", compare::measure)
             .about("Compare hstore with etcd on puts, gets, startup and failover")
             .with(&[NamedStores, Authenticated, Rounds("3"), Seconds("3")])
             .with(&[Keys("100000"), ValueBytes("256")])
-            .configured_by(compare::configure)
-            .released_as(&["bench"]),
+            .configured_by(compare::configure),
         Benchmark::new("capacity", capacity::measure)
             .about("Measure one node with many leases and watches, beside etcd")
-            .with(&[Stores, Unpublished])
-            .released_as(&["bench-capacity"]),
+            .with(&[Stores, Unpublished]),
         Benchmark::new("catch-up", catch_up::measure)
             .about("Compare how a restarted follower catches up over slow links")
             .with(&[Stores, WholeSeconds("30", 600)]),
         Benchmark::new("change", change::measure)
             .about("Compare increments of one key with puts and with etcd's compare-and-swap loop")
-            .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600), Unpublished])
-            .released_as(&["bench-change"]),
+            .with(&[Etcd, Rounds("5"), WholeSeconds("5", 600), Unpublished]),
         Benchmark::without_server("count", count::run)
-            .about("Compare the instruction counts of the microbenchmarks with docs/counts.txt")
-            .released_as(&["count"]),
+            .about("Compare the instruction counts of the microbenchmarks with docs/counts.txt"),
         Benchmark::new("half-broken", half_broken::measure)
             .about("Compare the service while a name server, disk, link or member is half broken")
             .with(&[Stores, WholeSeconds("30", 600)])
             .configured_by(half_broken::configure),
         Benchmark::new("idle", capacity::measure_idle)
             .about("Measure the bytes that three idle nodes with leases write in a minute")
-            .with(&[Stores, Unpublished])
-            .released_as(&["bench-capacity --idle"]),
+            .with(&[Stores, Unpublished]),
         Benchmark::new("isolation", isolation::measure)
             .about("Measure a light client beside floods")
-            .with(&[Stores, WholeSeconds("20", 600)])
-            .released_as(&["bench-isolation"]),
+            .with(&[Stores, WholeSeconds("20", 600)]),
         Benchmark::new("latency", latency::measure)
             .about("Compare latencies between zones and regions with etcd's and with the limit")
             .with(&[Stores, Authenticated, Seconds("2"), Tool(latency::CLI)])
             .configured_by(latency::configure),
         Benchmark::new("nodes", nodes::measure)
             .about("Find the largest number of simulated Kubernetes nodes")
-            .with(&[Stores, Authenticated, WholeSeconds("10", 290)])
-            .released_as(&["bench-nodes"]),
+            .with(&[Stores, Authenticated, WholeSeconds("10", 290)]),
         Benchmark::new("operations", kubernetes::measure)
             .about("Compare the operations that Kubernetes depends on, with and without TLS")
             .with(&[
@@ -130,35 +121,29 @@ fn benchmarks() -> Vec<Benchmark> {
                 Keys("100000"),
                 Unpublished,
             ])
-            .configured_by(kubernetes::configure)
-            .released_as(&["bench --kubernetes", "bench-goals"]),
+            .configured_by(kubernetes::configure),
         Benchmark::new("reads", reads::measure)
             .about("Compare the cost of pages and resumed watches, and a list beside slow readers")
             .with(&[Stores, Authenticated, Rounds("1"), WholeSeconds("4", 600)]),
         Benchmark::new("replicas", replicas::measure)
             .about("Compare replicas with voters, and measure their watchers and their failures")
             .with(&[Stores, Rounds("2"), WholeSeconds("5", 600), Unpublished])
-            .configured_by(replicas::configure)
-            .released_as(&["bench-replicas"]),
+            .configured_by(replicas::configure),
         Benchmark::new("restore", restore::measure)
             .about("Compare `recover` and `restore` with etcd's restore, until the first write")
-            .with(&[Etcd, Keys("1000000"), ValueBytes("1000")])
-            .released_as(&["bench-restore"]),
+            .with(&[Etcd, Keys("1000000"), ValueBytes("1000")]),
         Benchmark::new("scale", scale::measure)
             .about("Measure resource usage by key count, and write latency during other work")
             .with(&[Seconds("5"), ValueBytes("256")])
-            .configured_by(scale::configure)
-            .released_as(&["scale"]),
+            .configured_by(scale::configure),
         Benchmark::new("sustained", sustained::measure)
             .about("Measure minutes of updates with compaction")
             .with(&[Stores, Rounds("1"), WholeSeconds("600", u32::MAX)])
             .with(&[Authenticated, Keys("100000"), ValueBytes("4096")])
-            .configured_by(sustained::configure)
-            .released_as(&["bench-sustained"]),
+            .configured_by(sustained::configure),
         Benchmark::new("takeover", takeover::measure)
             .about("Measure the write pause when hstore replaces the members of an etcd cluster")
-            .with(&[Etcd, Rounds("1"), Tool(takeover::TOOL)])
-            .released_as(&["bench-takeover"]),
+            .with(&[Etcd, Rounds("1"), Tool(takeover::TOOL)]),
         Benchmark::new("tls-cost", tls_cost::measure)
             .about("Compare the CPU time per put with and without TLS")
             .with(&[
@@ -166,8 +151,7 @@ fn benchmarks() -> Vec<Benchmark> {
                 WholeSeconds("5", 600),
                 Keys("100000"),
                 Unpublished,
-            ])
-            .released_as(&["tls-cost"]),
+            ]),
     ]
 }
 

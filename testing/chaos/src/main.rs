@@ -10,7 +10,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
 mod chaos;
-mod cluster;
 mod failover;
 mod host_faults;
 mod interfaces;
@@ -27,8 +26,6 @@ use hstore_harness::shell;
 enum Task {
     /// Inject faults into a real cluster and check the client history.
     Chaos(chaos::Options),
-    /// Start a local cluster, write to it, kill its leader and show the recovery.
-    Cluster(cluster::Options),
     /// Measure write downtime during failures and leader changes, for hstore and etcd.
     Failover(failover::Options),
     /// Check a cluster's progress with exhausted descriptors and after wrong clocks.
@@ -44,7 +41,6 @@ enum Task {
 fn main() -> ExitCode {
     shell::exit_code(match Task::parse() {
         Task::Chaos(options) => chaos::run(&options),
-        Task::Cluster(options) => cluster::run(&options),
         Task::Failover(options) => failover::run(&options),
         Task::HostFaults(options) => host_faults::run(&options),
         Task::Kubernetes(options) => kubernetes::run(&options),
@@ -57,7 +53,6 @@ fn main() -> ExitCode {
 fn soak_runs_are_valid_command_lines() {
     for run in xtask::soak::RUNS
         .iter()
-        .chain(xtask::soak::ADDITIONAL_RUNS)
         .filter(|run| !run.starts_with("sim "))
     {
         Task::try_parse_from(format!("xtask {run}").split(' ')).unwrap();

@@ -291,7 +291,6 @@ mod tests {
     fn soak_runs_are_valid_command_lines() {
         for run in xtask::soak::RUNS
             .iter()
-            .chain(xtask::soak::ADDITIONAL_RUNS)
             .filter(|run| run.starts_with("sim "))
         {
             Cli::try_parse_from(format!("xtask {run}").split(' ')).unwrap();

@@ -68,9 +68,6 @@ pub(crate) struct DemoNode {
     /// The node's number in the demo.
     #[arg(long, default_value_t = 0)]
     pub(crate) number: u8,
-    /// Deprecated: identify the node by this source address instead of its number.
-    #[arg(long = "speak-from", value_name = "IP")]
-    pub(crate) source_ip: Option<IpAddr>,
     #[command(flatten)]
     pub(crate) flags: Flags,
 }

@@ -36,7 +36,7 @@ pub(super) async fn run_node(node: DemoNode) -> Result<Exit, CommandError> {
         shell: false,
         progress: Progress::Json,
         disk: hstore_demo::node::attach()?,
-        peer_dialer: Some(hstore_demo::node::peer_dialer(node.number, node.source_ip)),
+        peer_dialer: Some(hstore_demo::node::peer_dialer(node.number)),
     };
     match serve::run(options).await? {
         ServeOutcome::Stopped => Ok(Exit::Ok),

@@ -1,4 +1,4 @@
-//! Runs a microbenchmark workload so that `cargo xtask count` can count its instructions.
+//! Runs a microbenchmark workload so that `cargo xtask bench count` can count its instructions.
 //!
 //! `hstore-micro` lists the workloads. `hstore-micro NAME COUNT` runs `COUNT` operations of one.
 

@@ -1,4 +1,4 @@
-//! The command line: a row of the table of benchmarks, the common options and the released aliases.
+//! The command line: a row of the table of benchmarks, and the common options.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -86,8 +86,6 @@ pub(crate) struct Benchmark {
     name: &'static str,
     /// The summary, and the options that affect the result.
     command: Command,
-    /// Each is a task, or a task and the flag that selected this benchmark.
-    released: &'static [&'static str],
     /// The settings before the options apply. Without systems, the benchmark starts no server.
     runner: Runner,
     configure: Box<Configure>,
@@ -120,7 +118,6 @@ impl Benchmark {
         Benchmark {
             name,
             command: Options::augment_args(Command::new(name)),
-            released: &[],
             runner: Runner::default(),
             configure: Box::new(|_, _| Ok(())),
             start: Box::new(|matches, _| run(&Options::from_arg_matches(matches)?)),
@@ -156,10 +153,6 @@ impl Benchmark {
         self.configure =
             Box::new(move |it, runner| configure(runner, &Options::from_arg_matches(it)?));
         self
-    }
-
-    pub(crate) fn released_as(self, released: &'static [&'static str]) -> Benchmark {
-        Benchmark { released, ..self }
     }
 
     fn subcommand(&self) -> Command {
@@ -221,9 +214,8 @@ pub(crate) fn parse(benchmarks: Vec<Benchmark>, mut words: Vec<OsString>) -> Res
         words.remove(0);
         words.push("--help".into());
     }
-    expand_alias(&benchmarks, &mut words);
     let bench = Command::new("bench")
-        .about("Run a benchmark. Without a name, this runs `basic`")
+        .about("Run a benchmark")
         .subcommands(benchmarks.iter().map(Benchmark::subcommand));
     let xtask = Command::new("xtask").bin_name("cargo xtask");
     let xtask = xtask.no_binary_name(true).subcommand(bench);
@@ -259,26 +251,4 @@ pub(crate) fn parse(benchmarks: Vec<Benchmark>, mut words: Vec<OsString>) -> Res
 fn value<T: Copy + Default + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
     let value = matches.try_get_one(name).ok().flatten();
     value.copied().unwrap_or_default()
-}
-
-/// Rewrites a released command line as `bench NAME`.
-fn expand_alias(benchmarks: &[Benchmark], words: &mut Vec<OsString>) {
-    if let [task, next, ..] = &words[..]
-        && task == "bench"
-        && (next == "--help" || !next.to_string_lossy().starts_with("--"))
-    {
-        return;
-    }
-    let aliases = benchmarks.iter().flat_map(|benchmark| {
-        let lines = benchmark.released.iter();
-        lines.map(|line| (benchmark.name, line.split(' ').collect::<Vec<_>>()))
-    });
-    let matching = aliases.filter(|(_, alias)| {
-        words.first().is_some_and(|task| task == alias[0])
-            && alias.iter().all(|word| words.contains(&word.into()))
-    });
-    if let Some((name, alias)) = matching.max_by_key(|(_, alias)| alias.len()) {
-        words.retain(|word| alias[1..].iter().all(|flag| word != flag));
-        words.splice(..1, ["bench".into(), name.into()]);
-    }
 }
