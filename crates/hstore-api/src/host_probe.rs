@@ -108,7 +108,7 @@ impl HostProbe {
         if let Some(cached) = inner.cached() {
             return cached;
         }
-        let open = || inner.executors.lane("examine");
+        let open = || inner.executors.executor("examine");
         let executor = inner.executor.get_or_init(open).clone();
         let job = {
             let inner = Arc::clone(inner);
@@ -257,7 +257,7 @@ mod tests {
     struct StalledExecutors(Arc<Mutex<Vec<Job>>>);
 
     impl Executors for StalledExecutors {
-        fn lane(&self, _name: &'static str) -> Executor {
+        fn executor(&self, _name: &'static str) -> Executor {
             let jobs = Arc::clone(&self.0);
             Executor::new(move |job| {
                 jobs.lock().unwrap().push(job);

@@ -57,7 +57,7 @@ impl AttemptError {
                 may_be_applied: !failure.code.definitely_not_applied(),
                 from_node: true,
             },
-            Origin::Way => AttemptError {
+            Origin::Transport => AttemptError {
                 code: failure.code,
                 message: match failure.text.as_str() {
                     "" => normalize_message(status.code().description()),

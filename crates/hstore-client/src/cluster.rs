@@ -28,7 +28,7 @@ impl Client {
     /// Like [`Client::describe`], but includes each member's runtime statistics.
     pub async fn describe_with_stats(&self) -> Result<ClusterDescription, Error> {
         let request = DescribeRequest {
-            vitals: true,
+            with_stats: true,
             ..DescribeRequest::default()
         };
         self.description(request).await
@@ -69,7 +69,7 @@ impl Client {
     ) -> Result<impl Stream<Item = Result<ClusterDescription, Error>> + Unpin + use<>, Error> {
         let request = DescribeRequest {
             watch: true,
-            vitals: with_stats,
+            with_stats,
         };
         let send = |channel, request: Request<DescribeRequest>| async move {
             ClusterClient::new(channel)

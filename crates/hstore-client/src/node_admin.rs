@@ -326,11 +326,11 @@ impl AdminClient {
     pub fn status_error(&self, status: &Status) -> AdminError {
         let (failure, host) = (read(status), &self.host);
         let (message, hint) = match (failure.origin, failure.detail.rsplit_once(". ")) {
-            (Origin::Way, _) if failure.code == ErrorCode::Unsupported => (
+            (Origin::Transport, _) if failure.code == ErrorCode::Unsupported => (
                 format!("{host} responded, but is not an hstore node"),
                 Some("check that this is the node's client address"),
             ),
-            (Origin::Way, _) => return transport_error(host, status),
+            (Origin::Transport, _) => return transport_error(host, status),
             (_, Some((cause, remedy))) => (format!("{host}: {cause}"), Some(remedy)),
             (_, None) => (format!("{host}: {}", failure.detail), None),
         };

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Sequence numbers are never reused.
-//! - `answered_below` never passes a pending request, so the cluster retains its outcome for as
+//! - `acknowledged_below` never passes a pending request, so the cluster retains its outcome for as
 //!   long as it may be retried.
 
 use std::collections::BTreeSet;
@@ -43,8 +43,8 @@ impl Session {
         RequestId {
             client: self.client,
             sequence,
-            answered_below: self.open.first().copied().unwrap_or(sequence),
-            born: self.start_index,
+            acknowledged_below: self.open.first().copied().unwrap_or(sequence),
+            start_index: self.start_index,
         }
     }
 
@@ -64,13 +64,13 @@ mod tests {
     fn answered_below_waits_for_the_oldest_open_request() {
         let mut session = Session::new(7, LogIndex(40));
         let (one, two) = (session.open(), session.open());
-        assert_eq!((one.sequence, one.answered_below), (1, 1));
-        assert_eq!((two.sequence, two.answered_below), (2, 1));
+        assert_eq!((one.sequence, one.acknowledged_below), (1, 1));
+        assert_eq!((two.sequence, two.acknowledged_below), (2, 1));
         session.close(&two);
-        assert_eq!(session.open().answered_below, 1);
+        assert_eq!(session.open().acknowledged_below, 1);
         session.close(&one);
         let four = session.open();
-        assert_eq!((four.sequence, four.answered_below), (4, 3));
-        assert_eq!((four.client, four.born), (7, LogIndex(40)));
+        assert_eq!((four.sequence, four.acknowledged_below), (4, 3));
+        assert_eq!((four.client, four.start_index), (7, LogIndex(40)));
     }
 }

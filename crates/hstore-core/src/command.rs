@@ -221,10 +221,10 @@ pub struct RequestId {
     pub sequence: u64,
     /// The client has received responses for all lower sequence numbers, so their cached outcomes
     /// can be dropped.
-    pub answered_below: u64,
+    pub acknowledged_below: u64,
     /// The applied index that the client observed before its first request. If a session used since
     /// then has been evicted, an unknown client might be that one and is rejected as expired.
-    pub born: LogIndex,
+    pub start_index: LogIndex,
 }
 
 /// A request to write one key.

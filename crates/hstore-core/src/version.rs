@@ -36,7 +36,7 @@ impl ClusterVersion {
     pub const LIMITS: ClusterVersion = ClusterVersion(4);
 
     /// Replicates all URLs of each member, and the clusters that this one has replaced (ADR 0036).
-    pub const TOPOLOGY: ClusterVersion = ClusterVersion(5);
+    pub const V5: ClusterVersion = ClusterVersion(5);
 
     /// Logs the status of each entry's time, and lets that time decrease (ADR 0041).
     pub const CLUSTER_TIME: ClusterVersion = ClusterVersion(6);

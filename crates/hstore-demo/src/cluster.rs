@@ -372,7 +372,7 @@ impl Reaper {
         let mut command = Command::new(crate::platform::own_program().map_err(io_error)?);
         command
             .arg0("hstore-server")
-            .arg("demo-warden")
+            .arg("demo-reaper")
             .arg(directory.path())
             .stdin(stdin)
             .stdout(std::process::Stdio::null())

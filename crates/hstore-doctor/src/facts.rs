@@ -7,8 +7,8 @@ use hstore_client::Error;
 use hstore_client::health::ClusterHealth;
 use hstore_client::v1::{
     ClusterDescription, DiskExamination, ExamineResponse, GetBackupStatusResponse,
-    GetSecurityStatusResponse, GetTrustResponse, MemberStatus, NodeStatusResponse, ProbeResponse,
-    Role, Setting, Vitals,
+    GetSecurityStatusResponse, GetTrustResponse, MemberStatus, NodeStats, NodeStatusResponse,
+    ProbeResponse, Role, Setting,
 };
 
 use crate::{Takeover, TakeoverPhase, nodes};
@@ -193,8 +193,8 @@ impl NodeFacts {
         Some(&self.status.as_ref()?.process.as_ref()?.version)
     }
 
-    pub(crate) fn stats(&self) -> Option<&Vitals> {
-        self.status.as_ref()?.vitals.as_ref()
+    pub(crate) fn stats(&self) -> Option<&NodeStats> {
+        self.status.as_ref()?.stats.as_ref()
     }
 
     /// Returns the state label used in table and JSON output.

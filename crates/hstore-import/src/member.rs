@@ -221,7 +221,7 @@ impl EtcdMember {
         let keys = keys?;
         stopped.map(|()| Comparison {
             keys,
-            stored_bytes: store.room_bytes,
+            stored_bytes: store.logical_bytes,
             start_time,
         })
     }

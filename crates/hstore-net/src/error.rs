@@ -80,7 +80,7 @@ pub enum Error {
     },
     /// The node's response is malformed or does not match the request.
     #[error("invalid response from the node: {what}")]
-    Nonsense {
+    InvalidResponse {
         /// A description of the problem.
         what: &'static str,
     },
@@ -112,7 +112,7 @@ impl From<TlsError> for Error {
 impl Error {
     /// Reports a malformed response.
     pub fn malformed(problem: &'static str) -> Error {
-        Error::Nonsense { what: problem }
+        Error::InvalidResponse { what: problem }
     }
 
     /// Reports a refusal that its code describes fully.
@@ -150,7 +150,7 @@ impl Error {
             Error::Refused { code, .. } | Error::ChangeFailed { code, .. } => *code,
             Error::Timeout { .. } => ErrorCode::Timeout,
             Error::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
-            Error::Nonsense { .. } => ErrorCode::Internal,
+            Error::InvalidResponse { .. } => ErrorCode::Internal,
         }
     }
 }

@@ -37,7 +37,7 @@ impl ClientId {
     pub(crate) fn of(principal: &Principal) -> ClientId {
         match principal {
             Principal::User(user) => ClientId::new(&user.name),
-            Principal::Node | Principal::Nobody => ClientId::current(),
+            Principal::Node | Principal::Anonymous => ClientId::current(),
         }
     }
 }
@@ -109,8 +109,8 @@ mod tests {
             |name, principal| ClientId::new(name).scope(async move { ClientId::of(principal) });
         assert_eq!(of("a", &alice).await, of("b", &alice).await);
         assert_ne!(
-            of("a", &Principal::Nobody).await,
-            of("b", &Principal::Nobody).await
+            of("a", &Principal::Anonymous).await,
+            of("b", &Principal::Anonymous).await
         );
     }
 }

@@ -24,9 +24,9 @@ pub struct KeepHistory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseLimits {
     /// The shared budget. One response may overflow it; further reads wait.
-    pub all: usize,
+    pub total: usize,
     /// The limit for a single response. A read that exceeds it is rejected as too large.
-    pub one: usize,
+    pub single: usize,
 }
 
 /// The configuration of a node.
@@ -52,7 +52,7 @@ pub struct NodeConfig {
     /// The capacity of the value cache.
     pub cache_bytes: u64,
     /// The write buffer limit. Above it, apply waits for a flush.
-    pub recent_bytes_max: usize,
+    pub write_buffer_bytes_max: usize,
     /// The size of a block of records.
     pub block_bytes: usize,
     /// The size of a WAL segment.
@@ -78,7 +78,7 @@ pub struct NodeConfig {
     /// The maximum number of pending reads. Further ones are rejected as overloaded.
     pub reads_max: usize,
     /// The memory limits for range responses.
-    pub answer_bytes_max: ResponseLimits,
+    pub response_limits: ResponseLimits,
     /// The maximum number of watches. Further ones are rejected.
     pub watches_max: usize,
     /// The maximum total size of queued watch events. Above it, a stream only receives more events
@@ -88,7 +88,7 @@ pub struct NodeConfig {
     /// which expires the keys itself.
     pub lease_clock_runs: bool,
     /// Whether request tracing is enabled. If so, the node records timestamps for each log entry.
-    pub follows_requests: bool,
+    pub is_tracing: bool,
     /// The interval between progress notifications for idle watches that requested them.
     pub watch_progress_interval: Duration,
     /// The memory that the node may use, if that is known.
@@ -139,7 +139,7 @@ impl NodeConfig {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_secs(1),
             cache_bytes: plan.cache as u64,
-            recent_bytes_max: plan.write_buffer,
+            write_buffer_bytes_max: plan.write_buffer,
             block_bytes: StoreLimits::default().block_bytes,
             segment_bytes: 32 * 1024 * 1024,
             log_tail_bytes_max: 8 * 1024 * 1024,
@@ -151,14 +151,14 @@ impl NodeConfig {
             proposals_max: 16 * 1024,
             proposal_bytes_max: plan.proposals,
             reads_max: 64 * 1024,
-            answer_bytes_max: ResponseLimits {
-                all: plan.responses,
-                one: plan.response_bytes_max,
+            response_limits: ResponseLimits {
+                total: plan.responses,
+                single: plan.response_bytes_max,
             },
             watches_max: plan.watches_max,
             watch_bytes_max: plan.events,
             lease_clock_runs: true,
-            follows_requests: false,
+            is_tracing: false,
             watch_progress_interval: Duration::from_mins(10),
             memory_bytes: None,
             data_segment_bytes: SEGMENT_BYTES,
@@ -197,10 +197,10 @@ impl NodeConfig {
         let plan = MemoryPlan::new(memory_bytes);
         self.cache_bytes = plan.cache as u64;
         self.index_bytes_max = plan.index;
-        self.recent_bytes_max = plan.write_buffer;
+        self.write_buffer_bytes_max = plan.write_buffer;
         self.proposal_bytes_max = plan.proposals;
-        self.answer_bytes_max.all = plan.responses;
-        self.answer_bytes_max.one = plan.response_bytes_max;
+        self.response_limits.total = plan.responses;
+        self.response_limits.single = plan.response_bytes_max;
         self.watches_max = plan.watches_max;
         self.watch_bytes_max = plan.events;
         self.memory_bytes = memory_bytes;
@@ -241,10 +241,10 @@ mod tests {
             let config = config().with_memory(Some(memory_mib << 20));
             let bounds = [
                 config.cache_bytes as usize,
-                config.recent_bytes_max,
+                config.write_buffer_bytes_max,
                 config.proposal_bytes_max,
-                config.answer_bytes_max.all,
-                config.answer_bytes_max.one,
+                config.response_limits.total,
+                config.response_limits.single,
                 config.watch_bytes_max,
             ];
             assert_eq!(bounds.map(|bytes| bytes >> 20), expected_mib);

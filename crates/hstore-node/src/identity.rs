@@ -31,7 +31,7 @@ const BYTES_MAX: u64 = 64 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The directory has an incarnation but is not assigned to a cluster yet.
-    Drawn,
+    Unassigned,
     /// The node is bootstrapping a single-node cluster as node 1.
     Founding,
     /// The node has an ID but may not be in the cluster's membership yet.
@@ -43,11 +43,11 @@ pub enum Stage {
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster ID, or 0 at stage `Drawn`.
+    /// The cluster ID, or 0 at stage `Unassigned`.
     pub cluster: ClusterId,
-    /// The cluster name, or empty at stage `Drawn`.
+    /// The cluster name, or empty at stage `Unassigned`.
     pub cluster_name: String,
-    /// The node ID, or 0 at stage `Drawn`.
+    /// The node ID, or 0 at stage `Unassigned`.
     pub node: NodeId,
     /// The random ID of this data directory.
     pub incarnation: Incarnation,
@@ -66,7 +66,7 @@ impl Identity {
             cluster_name: String::new(),
             node: NodeId(0),
             incarnation,
-            stage: Stage::Drawn,
+            stage: Stage::Unassigned,
             member_since: None,
         }
     }
@@ -229,7 +229,7 @@ fn write_both(disk: &dyn Disk, data_dir: &Path, bytes: &[u8]) -> Result<(), Iden
 impl Stage {
     fn number(self) -> u32 {
         match self {
-            Stage::Drawn => 1,
+            Stage::Unassigned => 1,
             Stage::Founding => 2,
             Stage::Joining => 3,
             Stage::Member => 4,
@@ -237,9 +237,14 @@ impl Stage {
     }
 
     fn from_number(number: u32) -> Option<Stage> {
-        [Stage::Drawn, Stage::Founding, Stage::Joining, Stage::Member]
-            .into_iter()
-            .find(|stage| stage.number() == number)
+        [
+            Stage::Unassigned,
+            Stage::Founding,
+            Stage::Joining,
+            Stage::Member,
+        ]
+        .into_iter()
+        .find(|stage| stage.number() == number)
     }
 }
 

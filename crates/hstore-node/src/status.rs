@@ -101,7 +101,7 @@ pub struct NodeStatus {
     /// The node's name and addresses.
     pub member: Member,
     /// The role, term, leader and membership.
-    pub standing: LeaderState,
+    pub leader_state: LeaderState,
     /// The program version.
     pub version: String,
     /// The time since the node started.
@@ -157,7 +157,7 @@ pub struct StoreStatus {
     /// The number of records in the index.
     pub records: u64,
     /// The size of the write buffer.
-    pub recent_bytes: u64,
+    pub write_buffer_bytes: u64,
     /// The number of reads served from the cache or the write buffer.
     pub cache_hits: u64,
     /// The number of reads that missed the cache.
@@ -171,8 +171,8 @@ pub struct StoreStatus {
     /// The size of the engine's files on disk.
     pub engine_bytes: u64,
     /// The size of the stored data, which counts toward the quota. The engine's files are larger.
-    pub room_bytes: u64,
-    /// The approximate part of `room_bytes` that holds readable records.
+    pub logical_bytes: u64,
+    /// The approximate part of `logical_bytes` that holds readable records.
     pub live_bytes: u64,
     /// The running hash of all applied entries. It is equal on all members at the same index.
     pub state_hash: u64,
@@ -233,7 +233,7 @@ pub enum JoinProgress {
     /// The node is a voter. This is the last event.
     Voter,
     /// The node has caught up and remains a learner until it is promoted. This is the last event.
-    Waits,
+    AwaitingPromotion,
 }
 
 /// The result of allocating a node ID.

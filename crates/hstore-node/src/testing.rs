@@ -40,11 +40,11 @@ impl ManualExecutors {
 }
 
 impl Executors for ManualExecutors {
-    fn lane(&self, name: &'static str) -> Executor {
+    fn executor(&self, name: &'static str) -> Executor {
         let this = self.clone();
         match name {
             "apply" => Executor::new(move |job| this.read(job)),
-            _ => InlineExecutors.lane(name),
+            _ => InlineExecutors.executor(name),
         }
     }
 
@@ -96,7 +96,7 @@ pub(crate) fn voters(index: u64, nodes: &[u64]) -> Membership {
 }
 
 pub(crate) fn encode_command(command: Command) -> Bytes {
-    Proposal::new(Principal::Nobody, command).encode()
+    Proposal::new(Principal::Anonymous, command).encode()
 }
 
 pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {
@@ -105,7 +105,7 @@ pub(crate) fn open_store(disk: Arc<MemoryDisk>) -> Arc<Store> {
     let setup = StoreConfig {
         limits: StoreLimits {
             cache_bytes: 64 << 20,
-            recent_bytes_max: 16 << 20,
+            write_buffer_bytes_max: 16 << 20,
             block_bytes: 1000,
             segment_bytes: 125_000,
             index_bytes_max: usize::MAX,

@@ -111,7 +111,7 @@ pub(crate) fn current() -> Option<Arc<RequestTrace>> {
 #[derive(Clone, Debug)]
 pub struct RemoteTrace {
     /// The trace context sent by the forwarding node.
-    pub word: Bytes,
+    pub context: Bytes,
     /// The timestamps recorded on this node.
     pub moments: TraceTimestamps,
     /// The time at which the request finished on this node.
@@ -157,7 +157,7 @@ impl RemoteTraces {
     pub(crate) fn finish(&self, trace: &RequestTrace, is_done: bool) {
         if let Some(queue) = &self.0 {
             let remote = RemoteTrace {
-                word: trace.context(),
+                context: trace.context(),
                 moments: trace.timestamps(),
                 left: Instant::now(),
                 is_done,
@@ -301,7 +301,7 @@ mod tests {
         let mut finished = traces.take_receiver().expect("the receiver is available");
         assert!(traces.take_receiver().is_none());
         let first = finished.recv().await.expect("a trace is queued");
-        assert_eq!((&first.word[..], first.is_done), (&b"word"[..], true));
+        assert_eq!((&first.context[..], first.is_done), (&b"word"[..], true));
         assert!(first.moments.queued.is_some());
         assert_eq!(finished.len(), REMOTE_TRACES_MAX - 1);
     }

@@ -75,7 +75,7 @@ struct Network {
     transfer_frames: Arc<Mutex<Vec<(Hello, Bytes)>>>,
     /// Determines the size of the store's segments too.
     has_small_segments: bool,
-    lanes: Lanes,
+    executors: PausableExecutors,
 }
 
 impl Transport for Network {
@@ -142,11 +142,11 @@ impl WallClock for Network {
 
 /// Runs jobs inline, except those of paused executors.
 #[derive(Clone, Default)]
-struct Lanes {
+struct PausableExecutors {
     paused: Arc<Mutex<BTreeMap<&'static str, Vec<Job>>>>,
 }
 
-impl Lanes {
+impl PausableExecutors {
     fn pause(&self, name: &'static str) {
         self.paused.lock().unwrap().insert(name, Vec::new());
     }
@@ -167,8 +167,8 @@ impl Lanes {
     }
 }
 
-impl Executors for Lanes {
-    fn lane(&self, name: &'static str) -> Executor {
+impl Executors for PausableExecutors {
+    fn executor(&self, name: &'static str) -> Executor {
         let paused = Arc::clone(&self.paused);
         Executor::new(move |job| {
             if let Some(jobs) = paused.lock().unwrap().get_mut(name) {
@@ -181,7 +181,7 @@ impl Executors for Lanes {
     }
 
     fn read(&self, job: Job) -> Result<(), ExecutorClosed> {
-        self.lane(READS).submit(job)
+        self.executor(READS).submit(job)
     }
 }
 
@@ -231,7 +231,7 @@ impl Host {
         let env = Env {
             transport: self.network.clone(),
             disk: self.disk.clone(),
-            lanes: Arc::new(self.network.lanes.clone()),
+            executors: Arc::new(self.network.executors.clone()),
             clock: self.network.clone(),
             engine: self.engine.clone(),
             seed: self.name.bytes().map(u64::from).sum(),
@@ -382,7 +382,7 @@ async fn hints_recover_a_cluster_whose_addresses_all_changed() {
             }
         }
         let has_new_addresses = |node: &Node| {
-            let members = node.status().standing.membership.members.clone();
+            let members = node.status().leader_state.membership.members.clone();
             members.values().map(|it| &it.peer_address).eq(addresses)
         };
         until(|| nodes.iter().all(has_new_addresses)).await;

@@ -76,11 +76,11 @@ pub fn decode_cluster_id(text: &str) -> Result<ClusterId, ClusterIdError> {
     parse_hex(text).map(ClusterId).map_err(|_| ClusterIdError)
 }
 
-/// Formats a request ID as `client-sequence-answered_below-born`, in hexadecimal.
+/// Formats a request ID as `client-sequence-acknowledged_below-start_index`, in hexadecimal.
 pub fn encode_request_id(request: &RequestId) -> String {
     format!(
         "{:x}-{:x}-{:x}-{:x}",
-        request.client, request.sequence, request.answered_below, request.born.0
+        request.client, request.sequence, request.acknowledged_below, request.start_index.0
     )
 }
 
@@ -91,8 +91,8 @@ pub fn decode_request_id(text: &str) -> Result<RequestId, RequestIdError> {
     let request = RequestId {
         client: next()?,
         sequence: next()?,
-        answered_below: next()?,
-        born: LogIndex(next()?),
+        acknowledged_below: next()?,
+        start_index: LogIndex(next()?),
     };
     match parts.next() {
         None => Ok(request),
@@ -117,8 +117,8 @@ mod tests {
         let request = RequestId {
             client: u64::MAX,
             sequence: 1,
-            answered_below: 0,
-            born: LogIndex(0xab),
+            acknowledged_below: 0,
+            start_index: LogIndex(0xab),
         };
         let text = encode_request_id(&request);
         assert_eq!(text, "ffffffffffffffff-1-0-ab");

@@ -344,7 +344,7 @@ pub enum Origin {
     Node,
     /// The transport or a proxy. The node may have received the request, so a write may be applied
     /// regardless of the code.
-    Way,
+    Transport,
 }
 
 /// An error status as parsed by a client.
@@ -365,7 +365,7 @@ pub fn read(status: &Status) -> Failure {
     let field = |name: &str| status.metadata().get(name)?.to_str().ok();
     let (code, origin) = match field(metadata::CODE).and_then(code_of) {
         Some(code) => (code, Origin::Node),
-        None => (infer_code(status), Origin::Way),
+        None => (infer_code(status), Origin::Transport),
     };
     Failure {
         code,

@@ -27,7 +27,7 @@ pub fn node_env(
     Ok(Env {
         transport: Arc::new(transport),
         disk,
-        lanes: threads,
+        executors: threads,
         clock: Arc::new(SystemClock),
         engine: Arc::new(engine),
         seed: random_nonzero(),

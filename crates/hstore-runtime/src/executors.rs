@@ -76,7 +76,7 @@ impl ThreadExecutors {
 }
 
 impl Executors for ThreadExecutors {
-    fn lane(&self, name: &'static str) -> Executor {
+    fn executor(&self, name: &'static str) -> Executor {
         let (sender, receiver) = channel::<Job>();
         let spawned = Builder::new().name(name.to_owned()).spawn(move || {
             if BACKGROUND_EXECUTORS.contains(&name) {
@@ -127,7 +127,7 @@ mod tests {
     #[tokio::test]
     async fn executor_runs_jobs_in_order_and_returns_results() {
         let threads = ThreadExecutors::start().unwrap();
-        let executor = threads.lane("log");
+        let executor = threads.executor("log");
         let seen = Arc::new(Mutex::new(Vec::new()));
         for number in 0..100 {
             let seen = Arc::clone(&seen);
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn wait_times_out_while_executor_handle_exists() {
         let threads = ThreadExecutors::start().unwrap();
-        let executor = threads.lane("log");
+        let executor = threads.executor("log");
         assert!(!threads.wait(Duration::from_millis(20)));
         drop(executor);
     }

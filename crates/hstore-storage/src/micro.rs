@@ -165,7 +165,7 @@ fn record(n: u64) -> Record {
 
 fn put(n: u64) -> Proposal {
     Proposal::new(
-        Principal::Nobody,
+        Principal::Anonymous,
         Command::Put(Put {
             key: key(n),
             value: value(n),
@@ -378,7 +378,7 @@ fn store() -> Store {
     disk.create_dir_all(&snapshots).expect(IN_MEMORY);
     let setup = StoreConfig {
         limits: StoreLimits {
-            recent_bytes_max: WRITE_BUFFER_BYTES,
+            write_buffer_bytes_max: WRITE_BUFFER_BYTES,
             ..StoreLimits::default()
         },
         cluster_id: ClusterId(1),

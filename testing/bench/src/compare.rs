@@ -304,7 +304,7 @@ fn rival_section(options: &Options, results: &Results, rival: System) -> Result<
 
 #[test]
 fn comparison_includes_only_measured_layouts() {
-    let line = "bench --phase put --rival mine=src/main.rs";
+    let line = "bench basic --phase put --rival mine=src/main.rs";
     let matches = crate::cli::tests::parse_line(line).unwrap().matches;
     let options: Options = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
     let (rival, [one, three, _]) = (System::Custom(options.rivals[0]), Layout::ALL);

@@ -104,7 +104,7 @@ async fn exhaust_descriptors(server: &Path, dir: &Path) -> Result<()> {
     eventually(TIMEOUT, || async {
         let has_snapshot = |status: Option<hstore_client::v1::NodeStatusResponse>| {
             status
-                .and_then(|it| it.vitals)
+                .and_then(|it| it.stats)
                 .is_some_and(|it| it.snapshot_index > 0)
         };
         ensure!(

@@ -80,7 +80,7 @@ impl Recorder {
         self.history.watches.push(Watch {
             id,
             client,
-            wish: options,
+            request: options,
             streams: Vec::new(),
         });
         id
@@ -91,10 +91,10 @@ impl Recorder {
     pub fn stream(&mut self, id: WatchId, now: Moment, start: Revision) {
         if let Some(watch) = self.watch_mut(id) {
             watch.streams.push(Stream {
-                asked: now,
+                invoked: now,
                 start,
                 ended: None,
-                told: Vec::new(),
+                messages: Vec::new(),
             });
         }
     }
@@ -109,7 +109,7 @@ impl Recorder {
     /// Records a message on the watch's current stream. Call this after receiving it.
     pub fn watch_message(&mut self, id: WatchId, message: WatchMessage) {
         if let Some(stream) = self.current_stream(id) {
-            stream.told.push(message);
+            stream.messages.push(message);
         }
     }
 
@@ -219,9 +219,9 @@ mod tests {
         let history = recorder.finish();
         let streams = &history.watches[0].streams;
         assert_eq!(streams.len(), 2);
-        assert_eq!(streams[0].told, [created(3)]);
+        assert_eq!(streams[0].messages, [created(3)]);
         assert_eq!(streams[0].ended, None);
-        assert_eq!(streams[1].told, [created(7)]);
+        assert_eq!(streams[1].messages, [created(7)]);
         assert_eq!(streams[1].ended, Some(Moment(5)));
     }
 

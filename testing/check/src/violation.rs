@@ -70,7 +70,7 @@ kinds! {
     /// A write used an older fencing token than an earlier write.
     TokenWentBack = "token_went_back";
     /// A request succeeded without the required permission.
-    Trespass = "trespass";
+    Unauthorized = "unauthorized";
     /// A progress notification was followed by an event that it covers, or was behind an earlier
     /// message.
     WatchBehindProgress = "watch_behind_progress";

@@ -112,7 +112,7 @@ pub fn run(input: &Input) -> bool {
             change,
             value_bytes_max: 1 << 20,
         }));
-        let encoded = Proposal::new(Principal::Nobody, command).encode();
+        let encoded = Proposal::new(Principal::Anonymous, command).encode();
         index += 1;
         let Ok(outcome) = machine.apply(&mut view, LogIndex(index), &encoded);
         match outcome.result.unwrap() {

@@ -9,7 +9,7 @@ use hstore_node::{Class, Duplex, Hello, Node};
 /// cluster ID. Returns a violation if either connection is accepted.
 pub fn probe(node: &Node) -> Option<String> {
     let status = node.status();
-    let members = &status.standing.membership.members;
+    let members = &status.leader_state.membership.members;
     let (from, member) = members.iter().find(|(id, _)| **id != status.node)?;
     let peer = Hello {
         cluster: status.cluster,
@@ -17,7 +17,7 @@ pub fn probe(node: &Node) -> Option<String> {
         incarnation: member.incarnation,
         to: status.node,
         class: Class::Control,
-        membership: status.standing.membership.log_id.map(|id| id.index),
+        membership: status.leader_state.membership.log_id.map(|id| id.index),
     };
     let impostors = [
         Hello {

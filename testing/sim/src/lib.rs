@@ -10,7 +10,6 @@
 
 pub mod content;
 pub mod coverage;
-mod drill;
 pub mod impostor;
 pub mod invariants;
 pub mod ledger;
@@ -24,6 +23,7 @@ mod repair;
 pub mod report;
 pub mod run;
 pub mod scenario;
+mod scripted;
 pub mod tail;
 pub mod trace;
 pub mod workload;

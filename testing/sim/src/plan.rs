@@ -77,7 +77,7 @@ pub struct Knobs {
     /// The size of the in-memory log tail.
     pub tail_bytes: usize,
     /// The size of the write buffer.
-    pub recent_bytes: usize,
+    pub write_buffer_bytes: usize,
     /// The size of a block, which determines that of a segment: 256 bytes give 8 KiB.
     pub block_bytes: usize,
     /// The size of the cache.
@@ -101,7 +101,7 @@ impl Default for Knobs {
             keep_entries: 64,
             keep_bytes: 16 * 1024,
             tail_bytes: 64 * 1024,
-            recent_bytes: 256 * 1024,
+            write_buffer_bytes: 256 * 1024,
             block_bytes: 4 * 1024,
             cache_bytes: 64 * 1024,
             proposals: 256,
@@ -120,7 +120,7 @@ impl Knobs {
         config.log_keep_entries_max = self.keep_entries;
         config.log_keep_bytes_max = self.keep_bytes;
         config.log_tail_bytes_max = self.tail_bytes;
-        config.recent_bytes_max = self.recent_bytes;
+        config.write_buffer_bytes_max = self.write_buffer_bytes;
         config.block_bytes = self.block_bytes;
         config.cache_bytes = self.cache_bytes;
         config.proposals_max = self.proposals;
@@ -137,7 +137,7 @@ impl Plan {
     /// Enables authentication, with `admins` clients that change permissions.
     #[must_use]
     pub fn with_users(mut self, admins: u32) -> Plan {
-        self.mix.wardens = admins;
+        self.mix.auth_admins = admins;
         // Many writes will be denied.
         self.writes_min = self.writes_min.min(20);
         self.with_retained_log()
@@ -149,7 +149,7 @@ impl Plan {
         self.knobs.quota_bytes = Some(bytes);
         self.mix.rough = true;
         self.knobs.block_bytes = self.knobs.block_bytes.min(4 * 1024);
-        self.knobs.recent_bytes = self.knobs.recent_bytes.min(32 * 1024);
+        self.knobs.write_buffer_bytes = self.knobs.write_buffer_bytes.min(32 * 1024);
         self.mix.value_bytes_max = self.mix.value_bytes_max.max(1_500);
         self.mix.compacts_permille = self.mix.compacts_permille.max(15);
         self.writes_min = self.writes_min.min(20);
@@ -159,7 +159,7 @@ impl Plan {
     /// Adds clients that change cluster settings.
     #[must_use]
     pub fn with_settings(mut self, clients: u32) -> Plan {
-        self.mix.tuners = clients;
+        self.mix.settings_admins = clients;
         self.settings_min = 1;
         self.with_retained_log()
     }
@@ -174,7 +174,7 @@ impl Plan {
     /// Returns whether responses are checked against the committed log, which is the case in runs
     /// with users, a quota or settings changes.
     pub fn checks_log(&self) -> bool {
-        self.mix.wardens > 0 || self.mix.tuners > 0 || self.knobs.quota_bytes.is_some()
+        self.mix.auth_admins > 0 || self.mix.settings_admins > 0 || self.knobs.quota_bytes.is_some()
     }
 
     /// Returns the number of clients that send atomic changes. This is not a field because programs

@@ -22,17 +22,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::content::difference;
 use crate::coverage::{Count, Coverage};
-use crate::drill;
 use crate::ledger::{self, Findings};
 use crate::nemesis::{Nemesis, Tally};
 use crate::observer::Observer;
 use crate::operator::{Operator, REPLACE_VOTER_AFTER};
 use crate::plan::Plan;
-use crate::progress;
 use crate::repair::{ROUNDS_MIN, RepairTest};
 use crate::report::{FullReport, Report, Verdict};
 use crate::workload::Clients;
 use crate::world::{World, run_with, soon, within};
+use crate::{progress, scripted};
 
 /// Time for every host to reach its desired state after the fault phase.
 const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -74,7 +73,7 @@ pub fn run_plan(seed: u64, plan: &Plan, keep_trace: bool) -> (Report, String) {
 pub fn run_plan_with_coverage(seed: u64, plan: &Plan, keep_trace: bool) -> (FullReport, String) {
     run_with(seed, keep_trace, async |world| {
         let run = Run::new(world, plan);
-        let report = match drill::run(&run.world, plan, seed).await {
+        let report = match scripted::run(&run.world, plan, seed).await {
             Some(violations) => run.report(
                 seed,
                 violations,
@@ -150,7 +149,7 @@ impl Run<'_> {
         if self.plan.checks_removals() {
             monitors.spawn(self.observer.clone().check_removals());
         }
-        if self.plan.mix.wardens > 0 {
+        if self.plan.mix.auth_admins > 0 {
             self.clients.set_up_auth().await;
         }
         let mut violations = Vec::new();
@@ -234,10 +233,10 @@ impl Run<'_> {
         for _ in 0..self.plan.mix.lockers {
             tasks.spawn(self.clients.clone().run_locks(stop.clone()));
         }
-        for _ in 0..self.plan.mix.wardens {
+        for _ in 0..self.plan.mix.auth_admins {
             tasks.spawn(self.clients.clone().run_auth_admin(stop.clone()));
         }
-        for _ in 0..self.plan.mix.tuners {
+        for _ in 0..self.plan.mix.settings_admins {
             let client = self
                 .clients
                 .clone()
@@ -287,7 +286,7 @@ impl Run<'_> {
             violations.extend(self.settle_by(deadline + GRACE).await);
         }
         let done = || self.clients.pending_setting().is_none().then_some(());
-        if self.plan.mix.tuners > 0 && within(SETTINGS_TIMEOUT, done).await.is_none() {
+        if self.plan.mix.settings_admins > 0 && within(SETTINGS_TIMEOUT, done).await.is_none() {
             violations.push(format!(
                 "settings_convergence: {:?}",
                 self.clients.pending_setting()
@@ -369,7 +368,7 @@ impl Run<'_> {
                 let is_free = |node: &Node| {
                     let status = node.status();
                     let quota = status.quota_bytes.unwrap_or(u64::MAX);
-                    status.alarms.is_empty() && status.store.room_bytes < quota / 10 * 9
+                    status.alarms.is_empty() && status.store.logical_bytes < quota / 10 * 9
                 };
                 nodes.iter().all(is_free).then_some(())
             };
@@ -380,7 +379,7 @@ impl Run<'_> {
         let nodes = self.world.running();
         let sizes = nodes.iter().map(|node| {
             let status = node.status();
-            (status.node, status.store.room_bytes, status.alarms)
+            (status.node, status.store.logical_bytes, status.alarms)
         });
         Some(format!(
             "quota_recovery: {} s after all keys were deleted: {:?}",
@@ -450,7 +449,7 @@ impl Run<'_> {
             "log up to {}: {} checked, {} denied, {} over quota",
             verdict.upto, verdict.judged, verdict.denied, verdict.full
         ));
-        if self.plan.mix.tuners > 0 {
+        if self.plan.mix.settings_admins > 0 {
             let settings = verdict.settings;
             let trace = &self.world.trace;
             trace.record(&format!("{settings} settings changes are in the log"));

@@ -184,8 +184,8 @@ impl Services {
         let node_service = NodeServer::new(NodeService {
             node: node(),
             lifecycle: context.lifecycle,
-            data_dir: context.data_folder,
-            host_probe: context.examiner,
+            data_dir: context.data_dir,
+            host_probe: context.host_probe,
             security: options.security.clone(),
             cluster_variables: Arc::clone(&options.cluster_variables),
             stats_history,

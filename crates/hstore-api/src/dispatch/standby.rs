@@ -35,13 +35,12 @@ use crate::errors::with_remedy;
 use crate::framing::{PREFIX_BYTES, declared_len, framed};
 use crate::methods::{AccessLevel, Audit, Method};
 use crate::options::{ApiConfig, Keepalive};
-use crate::pipeline::admit;
 use crate::pipeline::admit::{cluster_id, owner};
-use crate::pipeline::audit;
 use crate::pipeline::audit::AuditLog;
 use crate::pipeline::authorize::{Deferral, decide};
 use crate::pipeline::identify::idle::IdleTokens;
 use crate::pipeline::identify::login::{Attempt, LOGIN_TIMEOUT, Logins};
+use crate::pipeline::{admit, audit};
 use crate::request_body::RequestBody;
 use crate::services::lifecycle::Lifecycle;
 use crate::services::node::recent_logs;
@@ -106,7 +105,7 @@ impl StoppedNode {
     ) -> StoppedNode {
         let last_status = node.status();
         StoppedNode {
-            membership: watch::Sender::new(Membership::clone(&last_status.standing.membership)),
+            membership: watch::Sender::new(Membership::clone(&last_status.leader_state.membership)),
             last_status,
             since: Instant::now(),
             data_dir,
@@ -270,7 +269,7 @@ impl StoppedNode {
                 pid: std::process::id(),
                 uptime_ms: self.since.elapsed().as_millis() as u64,
                 resident_bytes: Stat::read().map_or(0, |stat| stat.resident_bytes()),
-                data_folder: self.data_dir.clone(),
+                data_dir: self.data_dir.clone(),
             }),
         }
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use hstore_core::capacity::{self, Usage};
 use hstore_node::Node;
-use hstore_proto::hstore::v1::Vitals;
+use hstore_proto::hstore::v1::NodeStats;
 use hstore_runtime::peer;
 use hstore_tls::{Port, Security};
 use tokio::net::TcpListener;
@@ -75,7 +75,7 @@ impl Api {
         let history = Arc::new(StatsHistory::default());
         Api {
             node: context.node.clone(),
-            data_dir: context.data_folder.clone(),
+            data_dir: context.data_dir.clone(),
             memory_bytes: context.settings.memory_bytes,
             budget: SendBudget::new(context.settings.memory_plan().unsent),
             peer_limit: ConnectionSlots::with_capacity(Capacity::Peers(
@@ -174,7 +174,7 @@ impl Api {
         let observing = self.port.poll_cluster();
         let (node, history) = (self.node.clone(), Arc::clone(&self.history));
         let api = self.clone();
-        let usage = move |stats: &Vitals| api.usage(stats);
+        let usage = move |stats: &NodeStats| api.usage(stats);
         let sampling = stats::run_sampler(node, self.data_dir.clone(), history, usage);
         let departures = crate::services::departures::record_departures(self.node.clone());
         async move {
@@ -203,7 +203,7 @@ impl Api {
     }
 
     /// Measures all limits of the node.
-    fn usage(&self, stats: &Vitals) -> Vec<Usage> {
+    fn usage(&self, stats: &NodeStats) -> Vec<Usage> {
         let mut all = self.node.usage();
         all.extend(self.port.usage());
         all.extend([

@@ -192,7 +192,7 @@ pub(crate) async fn access_lost(
         }
         let expires_s = match &principal {
             Principal::User(identity) => credential(&auth, identity).map(|listed| listed.expires),
-            Principal::Node | Principal::Nobody => None,
+            Principal::Node | Principal::Anonymous => None,
         };
         let token = token_header(&headers)
             .filter(|_| auth.is_enabled())

@@ -98,7 +98,7 @@ impl CallContext {
     /// Parses the metadata of a method that needs no credentials, and ignores any.
     pub(crate) fn anonymous<T>(request: &Request<T>) -> Result<CallContext, Status> {
         let headers = request.metadata().as_ref();
-        CallContext::for_principal(Principal::Nobody, headers, TIMEOUT_DEFAULT)
+        CallContext::for_principal(Principal::Anonymous, headers, TIMEOUT_DEFAULT)
     }
 
     /// Returns the context of work that the node does on its own.

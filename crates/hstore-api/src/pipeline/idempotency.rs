@@ -73,7 +73,7 @@ impl RequestedOptions {
         let mut key = None;
         if !self.idempotency_key.is_empty() {
             // The principal is left out, because it changes with each login.
-            let request = Proposal::new(Principal::Nobody, proposal.command.clone()).encode();
+            let request = Proposal::new(Principal::Anonymous, proposal.command.clone()).encode();
             let mut bound = bind(&self.idempotency_key, &request, self.ttl_s);
             if self.ttl_s.is_none() {
                 let id = request_id(auth, &proposal.principal, &self.idempotency_key, &request);
@@ -175,14 +175,14 @@ fn request_id(auth: &Auth, principal: &Principal, key: &[u8], request: &[u8]) ->
     let secret = auth.stable_key().map_or([0; 32], |secret| secret.0);
     let user = match principal {
         Principal::User(identity) => identity.name.as_bytes(),
-        Principal::Node | Principal::Nobody => b"",
+        Principal::Node | Principal::Anonymous => b"",
     };
     RequestId {
         client: digest(&secret, &[user, key]),
         sequence: digest(&secret, &[user, request, key]),
-        answered_below: 0,
+        acknowledged_below: 0,
         // A key has no start time, so an evicted key counts as new instead of as expired.
-        born: LogIndex(u64::MAX),
+        start_index: LogIndex(u64::MAX),
     }
 }
 
@@ -226,7 +226,7 @@ mod tests {
                 idempotency_key: key.into(),
                 ttl_s: None,
             };
-            let proposal = Proposal::new(Principal::Nobody, put.clone());
+            let proposal = Proposal::new(Principal::Anonymous, put.clone());
             let proposal = options.apply_at(version, &api.node.auth(), proposal);
             assert_eq!(proposal.command == put, version == old);
             let deadline = Instant::now() + Duration::from_mins(1);
@@ -247,7 +247,7 @@ mod tests {
             idempotency_key: key.into(),
         };
         let encoded = request("a").encode_to_vec();
-        let id = request_id(&node.auth(), &Principal::Nobody, b"a", &encoded);
+        let id = request_id(&node.auth(), &Principal::Anonymous, b"a", &encoded);
         for (id, key, expected) in [(Some(id), "", "x"), (None, "a", "x"), (None, "b", "xx")] {
             let mut call = CallContext::new(&direct(node, ()), node).unwrap();
             call.request_id = id;

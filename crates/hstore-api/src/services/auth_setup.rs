@@ -45,7 +45,7 @@ pub(crate) async fn set_up(
         let principal = if !auth.is_enabled() {
             let key = TokenKey(rand::random());
             commands.push(AuthCommand::Enable { key });
-            Principal::Nobody
+            Principal::Anonymous
         } else if password.is_some() && !has_password {
             Principal::User(Identity::new(
                 ROOT_USER.into(),

@@ -20,11 +20,11 @@ pub(crate) async fn wait(node: &Node, deadline: Instant) -> Result<(), Status> {
     while !node.is_recovered() {
         let status = node.status();
         let is_member = status
-            .standing
+            .leader_state
             .membership
             .members
             .contains_key(&status.node);
-        if is_member && status.standing.leader.is_none() && status.uptime >= LEADER_WAIT {
+        if is_member && status.leader_state.leader.is_none() && status.uptime >= LEADER_WAIT {
             break;
         }
         let next = deadline.min(Instant::now() + POLL_INTERVAL);

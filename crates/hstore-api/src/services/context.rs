@@ -18,11 +18,11 @@ pub struct ApiContext {
     /// Stops and restarts the process.
     pub lifecycle: Arc<dyn Lifecycle>,
     /// The path of the data directory, for display only.
-    pub data_folder: String,
+    pub data_dir: String,
     /// The node's startup settings.
     pub settings: StartSettings,
     /// Host names that the node accepts in addition to its own.
     pub allowed_hosts: Vec<String>,
     /// Probes the host's disk, clock and connection limit.
-    pub examiner: HostProbe,
+    pub host_probe: HostProbe,
 }

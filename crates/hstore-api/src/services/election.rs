@@ -40,7 +40,7 @@ impl ElectionService {
     /// Validates an election name against the limits that apply to its candidates' keys.
     fn check_name(&self, name: &Bytes) -> Result<(), Status> {
         let claim = Claim {
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             name: name.clone(),
             lease: hstore_node::ClaimLease::Named(0),
             kind: ClaimKind::Lock,

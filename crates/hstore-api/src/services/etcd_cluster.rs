@@ -200,7 +200,7 @@ implement!(
                 .update_member(&call.principal, node, peer_address, call.deadline)
                 .await
                 .map_err(node_error)?;
-            if self.node.cluster_version() >= ClusterVersion::TOPOLOGY {
+            if self.node.cluster_version() >= ClusterVersion::V5 {
                 self.assign(node, urls, &call).await?;
             }
             Ok(Response::new(MemberUpdateResponse {

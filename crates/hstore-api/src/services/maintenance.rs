@@ -132,13 +132,13 @@ implement!(
                 header: Some(render::header(self.node.header(store.revision))),
                 version: ETCD_VERSION.to_owned(),
                 db_size: saturating_i64(db_size),
-                leader: render::id_or_zero(status.standing.leader),
+                leader: render::id_or_zero(status.leader_state.leader),
                 raft_index: render::index_or_zero(status.committed),
-                raft_term: status.standing.term.0,
+                raft_term: status.leader_state.term.0,
                 raft_applied_index: render::index_or_zero(status.applied),
                 errors: render::etcd_errors(&status),
                 db_size_in_use: saturating_i64(db_size_in_use),
-                is_learner: status.standing.role == Role::Learner,
+                is_learner: status.leader_state.role == Role::Learner,
                 storage_version: ETCD_VERSION.to_owned(),
                 db_size_quota: saturating_i64(status.quota_bytes.unwrap_or(0)),
                 downgrade_info: Some(DowngradeInfo::default()),
@@ -189,7 +189,7 @@ implement!(
         ) -> RpcResult<MoveLeaderResponse> {
             let call = CallContext::new(&request, &self.node)?;
             let to = NodeId(request.into_inner().target_id);
-            let leader_state = self.node.status().standing;
+            let leader_state = self.node.status().leader_state;
             if leader_state.role != Role::Leader {
                 return Err(status::failure(
                     ErrorCode::NotLeader,
@@ -285,6 +285,6 @@ fn is_version(text: &str) -> bool {
 /// database is never empty, and clients and alert rules divide by its size.
 pub(crate) fn db_sizes(store: &StoreStatus) -> (u64, u64) {
     const PAGE_BYTES: u64 = 4096;
-    let size = store.room_bytes.max(PAGE_BYTES);
+    let size = store.logical_bytes.max(PAGE_BYTES);
     (size, store.live_bytes.clamp(PAGE_BYTES, size))
 }

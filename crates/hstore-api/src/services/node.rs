@@ -80,7 +80,7 @@ implement!(
                 .problems
                 .extend(self.stats_history.elections.problem());
             response.problems.extend(missing);
-            response.vitals = stats::decode(&self.node.note());
+            response.stats = stats::decode(&self.node.note());
             Ok(Response::new(response))
         }
 
@@ -119,7 +119,7 @@ implement!(
             let node = NodeId(request.into_inner().node_id);
             let status = self.node.status();
             // A node that was removed from the cluster can only be started manually.
-            if !status.standing.membership.members.contains_key(&node) {
+            if !status.leader_state.membership.members.contains_key(&node) {
                 return Err(node_error(NodeError::MemberNotFound(node)));
             }
             let started = self.lifecycle.start(status.cluster, node).await?;

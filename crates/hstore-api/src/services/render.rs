@@ -28,7 +28,7 @@ pub(crate) fn header_without_revision(status: &NodeStatus) -> ResponseHeader {
         cluster_id: status.cluster.0,
         member_id: status.node.0,
         revision: 0,
-        raft_term: status.standing.term.0,
+        raft_term: status.leader_state.term.0,
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn member(node: NodeId, member: Member) -> v1::Member {
 /// Returns the current problems in the format of etcd's `StatusResponse.errors`.
 pub(crate) fn etcd_errors(status: &NodeStatus) -> Vec<String> {
     let mut errors = Vec::new();
-    if status.standing.leader.is_none() || !status.standing.quorum {
+    if status.leader_state.leader.is_none() || !status.leader_state.quorum {
         errors.push(status::text(ErrorCode::NoQuorum).to_owned());
     }
     let alarms = status.alarms.iter();
@@ -83,16 +83,16 @@ pub(crate) fn description(
         cluster_id: status.cluster.0,
         cluster_name: status.cluster_name,
         node_id: status.node.0,
-        leader: id_or_zero(status.standing.leader),
-        term: status.standing.term.0,
+        leader: id_or_zero(status.leader_state.leader),
+        term: status.leader_state.term.0,
         revision: status.store.revision.0,
-        joint: status.standing.membership.is_joint(),
+        joint: status.leader_state.membership.is_joint(),
         settings_version: status.settings.0,
         members: members
             .into_iter()
             .map(|row| member_status(row, committed, with_stats))
             .collect(),
-        quorum: status.standing.quorum,
+        quorum: status.leader_state.quorum,
         alarms: status
             .alarms
             .iter()
@@ -118,7 +118,7 @@ fn member_status(row: MemberStatus, committed: u64, with_stats: bool) -> v1::Mem
         Some(report) => {
             let stats = with_stats.then(|| stats::decode(&report.note)).flatten();
             v1::MemberStatus {
-                vitals: stats,
+                stats: stats,
                 ..with_report(base, report, committed)
             }
         }
@@ -158,10 +158,10 @@ pub(crate) fn node_status(
     v1::NodeStatusResponse {
         cluster_id: status.cluster.0,
         cluster_name: status.cluster_name,
-        voter: status.standing.membership.is_voter(status.node),
-        role: role(status.standing.role).into(),
-        term: status.standing.term.0,
-        leader: id_or_zero(status.standing.leader),
+        voter: status.leader_state.membership.is_voter(status.node),
+        role: role(status.leader_state.role).into(),
+        term: status.leader_state.term.0,
+        leader: id_or_zero(status.leader_state.leader),
         problems,
         member: Some(member(status.node, status.member)),
         log: Some(v1::LogStatus {
@@ -178,7 +178,7 @@ pub(crate) fn node_status(
             compacted_revision: store.compacted.0,
             keys: store.keys,
             records: store.records,
-            recent_bytes: store.recent_bytes,
+            write_buffer_bytes: store.write_buffer_bytes,
             cache_bytes: store.cache_bytes,
             cache_capacity_bytes: store.cache_bytes_max,
             cache_hits: store.cache_hits,
@@ -192,9 +192,9 @@ pub(crate) fn node_status(
             pid: std::process::id(),
             uptime_ms: status.uptime.as_millis() as u64,
             resident_bytes,
-            data_folder: data_dir,
+            data_dir: data_dir,
         }),
-        vitals: None,
+        stats: None,
     }
 }
 

@@ -224,7 +224,7 @@ impl SettingsService {
                 SettingKey::Name => row.value = effective.name.to_string(),
                 // Report the actual type, because a configured change may still be pending.
                 SettingKey::Type => {
-                    let is_voter = status.standing.membership.is_voter(status.node);
+                    let is_voter = status.leader_state.membership.is_voter(status.node);
                     let kind = if is_voter {
                         NodeType::Voter
                     } else {

@@ -70,7 +70,7 @@ implement!(
         ) -> RpcResult<EnterStandbyResponse> {
             let call = CallContext::new(&request, &self.node)?;
             let own = self.node.status();
-            let membership = &own.standing.membership;
+            let membership = &own.leader_state.membership;
             if self.options.is_forming() || !membership.members.contains_key(&own.node) {
                 return Err(refusal(
                     ErrorCode::MembershipBusy,
@@ -172,7 +172,7 @@ impl Follower {
         let auth = self.node.auth();
         let status = self.node.status();
         let (membership, mut update) = (
-            &status.standing.membership,
+            &status.leader_state.membership,
             FollowClusterResponse::default(),
         );
         // A removal makes the follower erase its keys, so it must be final.

@@ -292,7 +292,7 @@ impl TrustService {
     /// Returns the members' client addresses, this node's first.
     fn client_addresses(&self) -> Vec<String> {
         let status = self.node.status();
-        let mut members: Vec<_> = status.standing.membership.members.iter().collect();
+        let mut members: Vec<_> = status.leader_state.membership.members.iter().collect();
         members.sort_by_key(|(node, _)| **node != status.node);
         let addresses = members.iter().map(|(_, member)| &member.client_address);
         addresses.cloned().collect()

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hstore_proto::hstore::v1::{PastResponse, PastRow, Vitals};
+use hstore_proto::hstore::v1::{NodeStats, PastResponse, PastRow};
 use tokio::time::Instant;
 
 use super::day::DayHistory;
@@ -31,7 +31,7 @@ pub(crate) struct StatsHistory {
 
 impl StatsHistory {
     /// Appends a row if one is due, dropping the oldest row when full.
-    pub(super) fn add(&self, now: Instant, stats: &Vitals, lag: u64) {
+    pub(super) fn add(&self, now: Instant, stats: &NodeStats, lag: u64) {
         let mut rows = self.rows();
         // Accept a slightly early sample to tolerate timer jitter.
         let tolerance = INTERVAL / 6;
@@ -67,7 +67,7 @@ impl StatsHistory {
     }
 }
 
-fn row(stats: &Vitals, lag: u64) -> PastRow {
+fn row(stats: &NodeStats, lag: u64) -> PastRow {
     let rate = |names: &[&str]| {
         let calls = stats.calls.iter();
         let calls = calls.filter(|call| names.contains(&call.call.as_str()));
@@ -112,14 +112,14 @@ mod tests {
             ..CallRate::default()
         };
         for second in 0..1000 {
-            let stats = Vitals {
+            let stats = NodeStats {
                 requests_per_second: f64::from(second),
                 calls: vec![call("Range", 5.0), call("Put", 2.0), call("Txn", 1.0)],
                 log_sync: Some(Timing {
                     p99_us: 900,
                     ..Timing::default()
                 }),
-                ..Vitals::default()
+                ..NodeStats::default()
             };
             history.add(Instant::now(), &stats, 4);
             advance(Duration::from_secs(1)).await;
@@ -141,10 +141,10 @@ mod tests {
     async fn irregular_samples_add_no_extra_rows() {
         let history = StatsHistory::default();
         for pause in [2_900, 2_000, 1_100, 10_000, 10] {
-            history.add(Instant::now(), &Vitals::default(), 0);
+            history.add(Instant::now(), &NodeStats::default(), 0);
             advance(Duration::from_millis(pause)).await;
         }
-        history.add(Instant::now(), &Vitals::default(), 0);
+        history.add(Instant::now(), &NodeStats::default(), 0);
         let ago: Vec<u64> = history
             .to_response(1)
             .rows

@@ -22,7 +22,7 @@ use hstore_core::alarm::AlarmKind;
 use hstore_core::capacity::Usage;
 use hstore_core::id::LogId;
 use hstore_node::{Node, NodeStatus, Role};
-use hstore_proto::hstore::v1::{PeerTiming, Vitals};
+use hstore_proto::hstore::v1::{NodeStats, PeerTiming};
 use hstore_telemetry::metrics::{LEADER_CHANGES, PROPOSALS_FAILED};
 use hstore_telemetry::process::{Stat, open_files, open_files_max};
 use prost::Message as _;
@@ -49,7 +49,7 @@ pub(crate) async fn run_sampler(
     node: Node,
     data_dir: String,
     history: Arc<StatsHistory>,
-    usage: impl Fn(&Vitals) -> Vec<Usage>,
+    usage: impl Fn(&NodeStats) -> Vec<Usage>,
 ) {
     let mut window = Window::default();
     let mut leases = 0;
@@ -77,22 +77,22 @@ pub(crate) async fn run_sampler(
 
 /// Decodes published statistics. Returns `None` if there are none yet or their encoding is
 /// incompatible.
-pub(crate) fn decode(encoded: &Bytes) -> Option<Vitals> {
+pub(crate) fn decode(encoded: &Bytes) -> Option<NodeStats> {
     if encoded.is_empty() {
         return None;
     }
-    Vitals::decode(encoded.clone()).ok()
+    NodeStats::decode(encoded.clone()).ok()
 }
 
 fn index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index.0)
 }
 
-fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) -> Vitals {
+fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) -> NodeStats {
     let store = &status.store;
     let stat = Stat::read();
     let peers = window.peers().take(PEERS_MAX);
-    Vitals {
+    NodeStats {
         window_ms: window.length().as_millis() as u64,
         log_sync: Some(window.timing(|sample| &sample.log_sync)),
         store_commit: Some(window.timing(|sample| &sample.store_commit)),
@@ -121,7 +121,7 @@ fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) ->
         cache_capacity_bytes: store.cache_bytes_max,
         engine_bytes: store.engine_bytes,
         live_bytes: store.live_bytes.min(store.engine_bytes),
-        room_bytes: store.room_bytes,
+        logical_bytes: store.logical_bytes,
         quota_bytes: status.quota_bytes.unwrap_or(0),
         log_bytes: status.log_bytes,
         last_index: status.last.map_or(0, |index| index.0),
@@ -132,9 +132,9 @@ fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) ->
         reads_waiting: status.reads_waiting as u64,
         proposals_failed: PROPOSALS_FAILED.get(),
         leader_changes: LEADER_CHANGES.get(),
-        quorum: status.standing.quorum,
+        quorum: status.leader_state.quorum,
         pid: std::process::id(),
-        data_folder: match data_dir.len() {
+        data_dir: match data_dir.len() {
             0..=PATH_BYTES_MAX => data_dir.to_owned(),
             _ => String::new(),
         },
@@ -148,9 +148,9 @@ fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) ->
 /// Returns human-readable descriptions of the current node and cluster problems.
 pub(crate) fn problems(status: &NodeStatus) -> Vec<String> {
     let mut problems = Vec::new();
-    if status.standing.role == Role::Stopped {
+    if status.leader_state.role == Role::Stopped {
         problems.push("the node has stopped".to_owned());
-    } else if !status.standing.quorum {
+    } else if !status.leader_state.quorum {
         problems.push("no quorum: a majority of voters is unreachable".to_owned());
     }
     let alarms = status.alarms.iter();

@@ -113,7 +113,7 @@ pub(crate) async fn world_with(configure: impl FnOnce(&mut NodeConfig)) -> World
 
 /// Like `world_with`, with custom executors.
 pub(crate) async fn world_on(
-    lanes: Arc<dyn Executors>,
+    executors: Arc<dyn Executors>,
     configure: impl FnOnce(&mut NodeConfig),
 ) -> World {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -122,7 +122,7 @@ pub(crate) async fn world_on(
         config.client_address = address.to_string();
         configure(config);
     };
-    let (context, lifecycle) = api_context_on(lanes, configure).await;
+    let (context, lifecycle) = api_context_on(executors, configure).await;
     let node = context.node.clone();
     let closed = CancellationToken::new();
     tokio::spawn(serve_clients(listener, context, CONNECTIONS_MAX, closed));
@@ -147,7 +147,7 @@ pub(crate) async fn api_context_with(
 }
 
 async fn api_context_on(
-    lanes: Arc<dyn Executors>,
+    executors: Arc<dyn Executors>,
     configure: impl FnOnce(&mut NodeConfig),
 ) -> (ApiContext, Arc<MockLifecycle>) {
     let data_dir = Path::new("/data");
@@ -166,7 +166,7 @@ async fn api_context_on(
     let env = Env {
         transport: Arc::new(NoPeers),
         disk,
-        lanes,
+        executors,
         clock: Arc::new(SystemClock),
         engine: Arc::new(MemorySource::new()),
         seed: 1,
@@ -182,10 +182,10 @@ async fn api_context_on(
         node,
         limits: LIMITS,
         lifecycle: Arc::clone(&lifecycle) as Arc<dyn Lifecycle>,
-        data_folder: "/data".to_owned(),
+        data_dir: "/data".to_owned(),
         settings: StartSettings::new(vec!["listen"], Vec::new(), Some(MEMORY_BYTES)),
         allowed_hosts: Vec::new(),
-        examiner: HostProbe::new(
+        host_probe: HostProbe::new(
             probed_disk,
             Arc::new(InlineExecutors),
             data_dir.to_owned(),

@@ -20,7 +20,7 @@ pub(super) const NOTE_BYTES_MAX: usize = 4096;
 /// How long a peer's events are copied again, since it needs a few seconds to publish the latest.
 const INHERIT_FOR_MS: i64 = 15_000;
 
-/// Follows `Vitals` in a member's status note, as a field that its readers skip.
+/// Follows `NodeStats` in a member's status note, as a field that its readers skip.
 #[derive(Message)]
 struct Published {
     #[prost(message, repeated, tag = "2046")]
@@ -53,7 +53,7 @@ struct Contact {
 impl Recorder {
     /// Records changes of the membership, the leader and the alarms.
     pub(super) fn observe_status(&mut self, status: &NodeStatus) {
-        let (now_ms, state) = (status.uptime.as_millis() as i64, &status.standing);
+        let (now_ms, state) = (status.uptime.as_millis() as i64, &status.leader_state);
         let current = &state.membership;
         if self.since_ms.is_none() {
             // A joining node first replays the memberships of the past.
@@ -109,7 +109,7 @@ impl Recorder {
             }
         }
         // Sampled, because every election interrupts the quorum for a moment.
-        let quorum = status.standing.quorum;
+        let quorum = status.leader_state.quorum;
         if self.quorum == Some(!quorum) {
             let kind = if quorum {
                 Kind::QuorumRestored

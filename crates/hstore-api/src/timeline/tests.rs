@@ -23,7 +23,7 @@ impl Observer {
     fn new(node: u64) -> Observer {
         let mut observer = Observer::default();
         observer.status.node = NodeId(node);
-        let state = &mut observer.status.standing;
+        let state = &mut observer.status.leader_state;
         (state.leader, state.term, state.quorum) = (Some(NodeId(1)), Term(1), true);
         observer
     }
@@ -46,7 +46,7 @@ impl Observer {
         let rows: Vec<_> = rows.collect();
         let now_s = *uptimes.get(self.status.node.0 as usize - 1).unwrap_or(&0);
         self.status.uptime = Duration::from_secs(now_s);
-        self.status.standing.membership.members = rows
+        self.status.leader_state.membership.members = rows
             .iter()
             .map(|row| (row.node, row.member.clone()))
             .collect();
@@ -76,8 +76,8 @@ fn each_change_is_recorded_once() {
     for uptimes in [[5, 1], [10, 3], [15, DOWN], [20, DOWN], [25, 18]] {
         n1.survey(&uptimes);
     }
-    n1.status.standing.quorum = false;
-    n1.status.standing.membership.voters = vec![[NodeId(2)].into()];
+    n1.status.leader_state.quorum = false;
+    n1.status.leader_state.membership.voters = vec![[NodeId(2)].into()];
     n1.status.alarms.push(Alarm {
         kind: AlarmKind::NoSpace,
         node: NodeId(2),
@@ -150,7 +150,7 @@ fn joining_node_ignores_replayed_memberships_and_unreadable_notes() {
 fn oldest_events_are_dropped_from_the_list_and_the_note() {
     let (mut n1, mut n2) = (Observer::new(1), Observer::new(2));
     for second in 1..=1000 {
-        n1.status.standing.term = Term(1_000_000 + second);
+        n1.status.leader_state.term = Term(1_000_000 + second);
         n1.survey(&[second, second]);
     }
     assert_eq!(n1.lines().len(), EVENTS_MAX);

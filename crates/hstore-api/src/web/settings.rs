@@ -146,7 +146,7 @@ fn resolve_changes(
     ctx: &RequestContext,
     update: SettingsUpdate,
 ) -> Result<Vec<SettingChange>, Problem> {
-    let membership = ctx.node().status().standing.membership;
+    let membership = ctx.node().status().leader_state.membership;
     let mut changes = Vec::new();
     let mut add = |node_id: u64, values: Values| {
         changes.extend(values.into_iter().map(|(key, value)| SettingChange {
@@ -177,7 +177,7 @@ async fn fetch(ctx: &RequestContext) -> Result<GetSettingsResponse, Problem> {
 }
 
 fn render(ctx: &RequestContext, settings: &GetSettingsResponse) -> Response<Body> {
-    let membership = ctx.node().status().standing.membership;
+    let membership = ctx.node().status().leader_state.membership;
     let name = |node: u64| {
         let known = membership.members.iter().find(|(id, _)| id.0 == node);
         known.map_or_else(|| node.to_string(), |(_, member)| member.name.clone())

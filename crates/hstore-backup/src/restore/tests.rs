@@ -85,7 +85,7 @@ fn entry(index: u64, time: LeaseTime, value: &str) -> Entry {
             ignore_value: false,
             ignore_lease: false,
         };
-        Proposal::new(Principal::Nobody, Command::Put(put)).encode()
+        Proposal::new(Principal::Anonymous, Command::Put(put)).encode()
     };
     let proposals = (0..3).map(put).collect();
     let batch = Batch { time, proposals };

@@ -3,12 +3,12 @@
 //! Keys and values are parsed as raw bytes. The `input` module interprets `--base64` and `-`.
 
 mod admin;
+mod aliases;
 mod auth;
 mod bulk;
 mod change;
 mod context;
 mod groups;
-mod habits;
 mod hints;
 mod kv;
 mod lock;

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _, FromArgMatches};
 
 use super::groups::with_groups;
-use super::{Cli, ShellLine, habits};
+use super::{Cli, ShellLine, aliases};
 
 /// Usage lines for commands with a required argument group, which clap would list first regardless
 /// of its position, and for those that run a command.
@@ -121,7 +121,7 @@ fn parse<T: FromArgMatches>(
         result => return Ok((result?, Vec::new())),
     };
     let explain = |hint| clap::Error::raw(ErrorKind::InvalidValue, hint);
-    let translation = habits::translate(built, words)
+    let translation = aliases::translate(built, words)
         .map_err(explain)?
         .ok_or(error)?;
     match (attempt(grammar, &translation.words), translation.hint) {

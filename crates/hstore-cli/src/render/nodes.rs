@@ -88,7 +88,7 @@ pub(super) fn status(
     };
     let [used, capacity] = [store.cache_bytes, store.cache_capacity_bytes].map(text::size);
     row("cache", format!("{used} of {capacity}; {hit_rate}"))?;
-    let [size, recent] = [store.engine_bytes, store.recent_bytes].map(text::size);
+    let [size, recent] = [store.engine_bytes, store.write_buffer_bytes].map(text::size);
     let blocks = format!("{size} in {}", text::count(store.blocks, "block"));
     row("blocks", format!("{blocks}, {recent} not yet flushed"))?;
     let indexes = format!(
@@ -101,7 +101,7 @@ pub(super) fn status(
     let uptime = text::duration(process.uptime_ms);
     let rss = text::size(process.resident_bytes);
     row("process", format!("{program}, up {uptime}, {rss} resident"))?;
-    row("data", process.data_folder)?;
+    row("data", process.data_dir)?;
     for problem in &node.problems {
         row("problem", problem.clone())?;
     }
@@ -186,7 +186,7 @@ pub(super) fn status_json(node: &NodeStatusResponse, address: &str) -> Value {
             "compacted_revision": store.compacted_revision,
             "keys": store.keys,
             "records": store.records,
-            "recent_bytes": store.recent_bytes,
+            "recent_bytes": store.write_buffer_bytes,
             "cache_bytes": store.cache_bytes,
             "cache_capacity_bytes": store.cache_capacity_bytes,
             "cache_hits": store.cache_hits,
@@ -200,7 +200,7 @@ pub(super) fn status_json(node: &NodeStatusResponse, address: &str) -> Value {
             "pid": process.pid,
             "uptime_ms": process.uptime_ms,
             "resident_bytes": process.resident_bytes,
-            "data_folder": process.data_folder,
+            "data_folder": process.data_dir,
         },
     })
 }

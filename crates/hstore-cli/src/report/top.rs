@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use hstore_client::health::is_in_standby;
-use hstore_client::v1::{ClusterDescription, MemberStatus, Timing, Vitals};
+use hstore_client::v1::{ClusterDescription, MemberStatus, NodeStats, Timing};
 
 use crate::nodes::{self, id, name_of};
 use crate::report::load::Load;
@@ -202,7 +202,7 @@ impl TopState {
 }
 
 fn sort_key(sort: Sort, row: &MemberStatus) -> (Reverse<u64>, (String, u64), u64) {
-    let stats = row.vitals.clone().unwrap_or_default();
+    let stats = row.stats.clone().unwrap_or_default();
     let p99 = |timing: Option<Timing>| timing.unwrap_or_default().p99_us;
     let metric = match sort {
         Sort::Name => 0,
@@ -224,11 +224,11 @@ fn natural_key(name: &str) -> (String, u64) {
 }
 
 fn sample(cluster: &ClusterDescription) -> Sample {
-    let stats = cluster.members.iter().filter_map(|row| row.vitals.as_ref());
+    let stats = cluster.members.iter().filter_map(|row| row.stats.as_ref());
     Sample {
         requests_per_second: stats.clone().map(|it| it.requests_per_second).sum(),
         request_p99_us: stats
-            .filter_map(|it: &Vitals| it.requests)
+            .filter_map(|it: &NodeStats| it.requests)
             .map(|timing| timing.p99_us)
             .max()
             .unwrap_or(0),

@@ -69,7 +69,7 @@ async fn retry_reuses_request_id() {
         client(&[&node], LONG).put("k", "v").await.unwrap();
         let ids = request_ids(&node);
         assert_eq!(ids.len(), 3, "{step:?}");
-        assert_eq!((ids[0].sequence, ids[0].born.0), (1, 40), "{step:?}");
+        assert_eq!((ids[0].sequence, ids[0].start_index.0), (1, 40), "{step:?}");
         assert!(ids.iter().all(|id| *id == ids[0]), "{step:?}");
     }
 }
@@ -129,10 +129,10 @@ async fn writes_share_session_with_distinct_sequence_numbers() {
     sequences.sort_unstable();
     assert_eq!(sequences, (1..=300).collect::<Vec<u64>>());
     assert!(ids.iter().all(|id| id.client == ids[0].client));
-    assert!(ids.iter().all(|id| id.answered_below <= id.sequence));
+    assert!(ids.iter().all(|id| id.acknowledged_below <= id.sequence));
     assert_eq!(node.state().sessions, 1);
     client.put("k", "v").await.unwrap();
-    assert_eq!(request_ids(&node)[300].answered_below, 301);
+    assert_eq!(request_ids(&node)[300].acknowledged_below, 301);
 }
 
 #[tokio::test]

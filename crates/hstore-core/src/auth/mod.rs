@@ -39,7 +39,7 @@ pub enum Principal {
     /// The node itself, for internal commands. Must never be used for a client request.
     Node,
     /// An anonymous client.
-    Nobody,
+    Anonymous,
     /// An authenticated user.
     User(Identity),
 }

@@ -255,7 +255,7 @@ impl Auth {
         }
         let identity = match principal {
             Principal::Node => return Ok(None),
-            Principal::Nobody => return Err(AuthRefusal::UserEmpty),
+            Principal::Anonymous => return Err(AuthRefusal::UserEmpty),
             Principal::User(identity) => identity,
         };
         let allow_stale = Bug::FormerUserTrusted.is_enabled();

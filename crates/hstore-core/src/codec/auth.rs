@@ -14,7 +14,7 @@ impl wire::Principal {
     /// Returns `None` for an anonymous principal, so that the field is omitted.
     pub(super) fn from_core(principal: &Principal) -> Option<wire::Principal> {
         match principal {
-            Principal::Nobody => None,
+            Principal::Anonymous => None,
             Principal::Node => Some(wire::Principal {
                 node: true,
                 ..wire::Principal::default()
@@ -31,7 +31,7 @@ impl wire::Principal {
         principal: Option<wire::Principal>,
     ) -> Result<Principal, DecodeError> {
         match principal {
-            None => Ok(Principal::Nobody),
+            None => Ok(Principal::Anonymous),
             Some(principal)
                 if principal.node && principal.user.is_empty() && principal.revision == 0 =>
             {

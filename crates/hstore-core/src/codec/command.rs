@@ -82,8 +82,8 @@ impl From<RequestId> for wire::RequestId {
         wire::RequestId {
             client: request.client,
             sequence: request.sequence,
-            answered_below: request.answered_below,
-            born: request.born.0,
+            acknowledged_below: request.acknowledged_below,
+            start_index: request.start_index.0,
         }
     }
 }
@@ -93,8 +93,8 @@ impl From<wire::RequestId> for RequestId {
         RequestId {
             client: request.client,
             sequence: request.sequence,
-            answered_below: request.answered_below,
-            born: LogIndex(request.born),
+            acknowledged_below: request.acknowledged_below,
+            start_index: LogIndex(request.start_index),
         }
     }
 }

@@ -35,7 +35,7 @@ const PUT_REPLY: [u8; 4] = [2 << 3 | 2, 2, 1 << 3 | 2, 0];
 pub(super) fn encode_proposal(proposal: &Proposal) -> Option<Bytes> {
     let Proposal {
         request: None,
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         command:
             Command::Put(Put {
                 key,
@@ -127,7 +127,7 @@ pub(super) fn decode_outcome(bytes: &[u8]) -> Option<Outcome> {
 fn plain_put(key: Bytes, value: Bytes) -> Proposal {
     Proposal {
         request: None,
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         command: Command::Put(Put {
             key,
             value,
@@ -262,13 +262,13 @@ mod tests {
                 request: has(0).then_some(RequestId {
                     client: 1,
                     sequence: 2,
-                    answered_below: 0,
-                    born: LogIndex(3),
+                    acknowledged_below: 0,
+                    start_index: LogIndex(3),
                 }),
                 principal: if has(1) {
                     Principal::Node
                 } else {
-                    Principal::Nobody
+                    Principal::Anonymous
                 },
                 command: Command::Put(Put {
                     key: Bytes::from_static(b"key"),

@@ -63,7 +63,7 @@ fn label(key: &IdempotencyKey, principal: &Principal) -> Label {
         fingerprint: key.fingerprint,
         owner: match principal {
             Principal::User(user) => u32::from_le_bytes(digest(&[user.name.as_bytes()])).max(1),
-            Principal::Node | Principal::Nobody => ANONYMOUS,
+            Principal::Node | Principal::Anonymous => ANONYMOUS,
         },
     }
 }

@@ -63,7 +63,7 @@ pub(super) struct Sessions {
 pub(super) struct Session {
     pub(super) last_used: LogIndex,
     /// The client has acknowledged all lower sequence numbers, so their duplicates are rejected.
-    pub(super) answered_below: u64,
+    pub(super) acknowledged_below: u64,
     /// Encoded outcomes by sequence number. Empty bytes mark an outcome too large to cache.
     pub(super) outcomes: BTreeMap<u64, Bytes>,
 }
@@ -74,7 +74,7 @@ impl Session {
     }
 
     fn may_have_executed(&self, sequence: u64) -> bool {
-        sequence < self.answered_below || self.outcomes.contains_key(&sequence)
+        sequence < self.acknowledged_below || self.outcomes.contains_key(&sequence)
     }
 
     /// Replaces the outcomes with empty placeholders, which still mark the requests as executed.
@@ -110,7 +110,7 @@ impl Sessions {
         if !self.by_key.contains_key(key) {
             if self
                 .evicted_up_to
-                .is_some_and(|evicted| request.born <= evicted)
+                .is_some_and(|evicted| request.start_index <= evicted)
             {
                 return Admission::Rejected(Refusal::SessionExpired);
             }
@@ -126,14 +126,15 @@ impl Sessions {
             session.last_used = index;
         }
         // A request cannot acknowledge its own response.
-        let answered_below = request.answered_below.min(request.sequence);
-        if answered_below > session.answered_below {
-            session.answered_below = answered_below;
-            let retained = session.outcomes.split_off(&answered_below);
+        let acknowledged_below = request.acknowledged_below.min(request.sequence);
+        if acknowledged_below > session.acknowledged_below {
+            session.acknowledged_below = acknowledged_below;
+            let retained = session.outcomes.split_off(&acknowledged_below);
             let dropped = std::mem::replace(&mut session.outcomes, retained);
             self.bytes -= dropped.values().map(cost).sum::<usize>();
         }
-        if request.sequence < session.answered_below && !Bug::AnsweredRequestRunsAgain.is_enabled()
+        if request.sequence < session.acknowledged_below
+            && !Bug::AnsweredRequestRunsAgain.is_enabled()
         {
             return Admission::Rejected(Refusal::OutcomeForgotten);
         }
@@ -250,12 +251,12 @@ impl Sessions {
     /// Makes the sessions that could receive a retry from an evicted one reject its requests.
     fn pass_on(&mut self, evicted: &SessionKey, session: &Session) {
         let last = session.outcomes.keys().next_back();
-        let end = last.map_or(session.answered_below, |last| last.saturating_add(1));
+        let end = last.map_or(session.acknowledged_below, |last| last.saturating_add(1));
         let (client, owner) = (evicted.client, None);
         let others = self.by_key.range_mut(SessionKey { client, owner }..);
         for (key, other) in others.take_while(|(key, _)| key.client == client) {
             if key.owner.is_none() || evicted.owner.is_none() {
-                other.answered_below = other.answered_below.max(end);
+                other.acknowledged_below = other.acknowledged_below.max(end);
             }
         }
     }
@@ -303,8 +304,8 @@ mod tests {
             let request = RequestId {
                 client: 7,
                 sequence,
-                answered_below: 0,
-                born: LogIndex(0),
+                acknowledged_below: 0,
+                start_index: LogIndex(0),
             };
             sessions.cache_outcome(&key, request, outcome.clone());
         }

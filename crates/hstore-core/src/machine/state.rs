@@ -212,7 +212,7 @@ fn session_to_wire(key: &SessionKey, session: &Session) -> wire::Session {
         client: key.client,
         owner: key.owner.as_deref().map(str::to_owned),
         last_used: session.last_used.0,
-        answered_below: session.answered_below,
+        acknowledged_below: session.acknowledged_below,
         outcomes: session
             .outcomes
             .iter()
@@ -400,7 +400,7 @@ fn session_from_wire(session: wire::Session) -> Result<Session, DecodeError> {
     }
     Ok(Session {
         last_used: LogIndex(session.last_used),
-        answered_below: session.answered_below,
+        acknowledged_below: session.acknowledged_below,
         outcomes,
     })
 }

@@ -203,7 +203,11 @@ fn passwordless_user_ignores_password_change() {
 fn permissions_are_not_checked_while_auth_is_disabled() {
     let mut store = auth_store();
     store.auth(AuthCommand::Disable).unwrap();
-    for principal in [Principal::Nobody, Principal::Node, store.user("stranger")] {
+    for principal in [
+        Principal::Anonymous,
+        Principal::Node,
+        store.user("stranger"),
+    ] {
         assert!(
             store
                 .run_as(&principal, Command::Put(put("z", "v")))
@@ -366,7 +370,7 @@ fn duplicate_of_denied_request_stays_denied() {
 #[test]
 fn lease_expiry_requires_no_permission() {
     let mut store = auth_store();
-    for principal in [Principal::Node, Principal::Nobody] {
+    for principal in [Principal::Node, Principal::Anonymous] {
         assert!(store.run_as(&principal, Command::ExpireLeases).is_ok());
     }
 }

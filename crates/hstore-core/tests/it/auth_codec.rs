@@ -46,7 +46,11 @@ fn command_and_principal_encodings_are_stable() {
         name: "alice".into(),
         revision: AuthRevision(300),
     };
-    for principal in [Principal::Nobody, Principal::Node, Principal::User(alice)] {
+    for principal in [
+        Principal::Anonymous,
+        Principal::Node,
+        Principal::User(alice),
+    ] {
         let proposal = proposal_by(principal.clone(), AuthCommand::Disable);
         lines.push(golden::proposal(&format!("by {principal:?}"), proposal));
     }

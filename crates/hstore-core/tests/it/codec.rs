@@ -99,8 +99,8 @@ fn proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         ("expire leases", Command::ExpireLeases),
     ];
     let request = RequestId {
-        answered_below: 8,
-        born: LogIndex(1000),
+        acknowledged_below: 8,
+        start_index: LogIndex(1000),
         ..request(0x0123_4567_89ab_cdef, 9)
     };
     let put = with_id(request, Command::Put(put("key", "value")));

@@ -55,7 +55,7 @@ impl Store {
     }
 
     pub(crate) fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
-        self.run_as(&Principal::Nobody, command)
+        self.run_as(&Principal::Anonymous, command)
     }
 
     /// Applies a proposal that replies with a version.
@@ -193,7 +193,7 @@ pub(crate) fn all() -> Range {
 }
 
 pub(crate) fn proposal(command: Command) -> Proposal {
-    Proposal::new(Principal::Nobody, command)
+    Proposal::new(Principal::Anonymous, command)
 }
 
 /// The value size limit of the changes that [`change`] builds.
@@ -221,8 +221,8 @@ pub(crate) fn request(client: u64, sequence: u64) -> RequestId {
     RequestId {
         client,
         sequence,
-        answered_below: 0,
-        born: LogIndex(0),
+        acknowledged_below: 0,
+        start_index: LogIndex(0),
     }
 }
 

@@ -220,7 +220,11 @@ fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
     };
     store.grant(-1, ttl).unwrap();
 
-    let limit = Proposal::new(Principal::Nobody, Command::SetLeastMemory(200_003 * 3072)).encode();
+    let limit = Proposal::new(
+        Principal::Anonymous,
+        Command::SetLeastMemory(200_003 * 3072),
+    )
+    .encode();
     assert_eq!(
         limit[..],
         [1, 9, 0xb2, 0x04, 6, 8, 0x80, 0xc8, 0xfc, 0xa4, 0x2]

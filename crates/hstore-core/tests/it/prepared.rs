@@ -17,7 +17,7 @@ use crate::strategies::{self, Domain::Small};
 
 fn apply(store: &mut Store, command: Command) -> Outcome {
     store.index += 1;
-    let bytes = Proposal::new(Principal::Nobody, command).encode();
+    let bytes = Proposal::new(Principal::Anonymous, command).encode();
     let index = LogIndex(store.index);
     let Ok(outcome) = store.machine.apply(&mut store.view, index, &bytes);
     Outcome::decode(outcome.encode(), &bytes).unwrap()
@@ -140,7 +140,10 @@ fn encoding_is_stable() {
     let mut prepared = PreparedTxn::new(Txn::default(), Revision(7));
     prepared.verified = vec![Verified::All, Verified::Below("k".into())];
     prepared.defers_ranges = true;
-    let proposal = Proposal::new(Principal::Nobody, Command::PreparedTxn(Box::new(prepared)));
+    let proposal = Proposal::new(
+        Principal::Anonymous,
+        Command::PreparedTxn(Box::new(prepared)),
+    );
     let bytes = b"\x01\x12\xe2\x03\x0f\x0a\x00\x10\x07\x1a\x02\x08\x01\x1a\x03\x12\x01k\x20\x01";
     assert_eq!(proposal.encode(), bytes[..]);
     assert_eq!(Proposal::decode(Bytes::from_static(bytes)), Ok(proposal));

@@ -68,7 +68,7 @@ fn log_replays_to_the_state_of_the_release_that_wrote_it() {
         store.replay("no request ID", node, None),
     ];
     store.enable_users();
-    lines.push(store.replay("anonymous", &Principal::Nobody, None));
+    lines.push(store.replay("anonymous", &Principal::Anonymous, None));
     for user in ["read", "write", "both", "root"] {
         lines.push(store.replay(user, &store.user(user), None));
     }

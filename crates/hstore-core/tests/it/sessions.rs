@@ -35,9 +35,9 @@ fn overwrite(value_bytes: usize) -> Command {
     Command::Put(put("key", &"v".repeat(value_bytes)).with(|p| p.prev_kv = true))
 }
 
-/// Returns the first request of a client that started at log index `born`.
-fn first_request(client: u64, born: u64) -> RequestId {
-    request(client, 1).with(|id| id.born = LogIndex(born))
+/// Returns the first request of a client that started at log index `start_index`.
+fn first_request(client: u64, start_index: u64) -> RequestId {
+    request(client, 1).with(|id| id.start_index = LogIndex(start_index))
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn duplicate_of_acknowledged_request_is_rejected() {
     let mut store = Store::default();
     store.write(1, request(7, 1));
     store.write(2, request(7, 2));
-    let acking = request(7, 3).with(|id| id.answered_below = 3);
+    let acking = request(7, 3).with(|id| id.acknowledged_below = 3);
     store.write(3, acking);
     for sequence in [1, 2] {
         let late = store.write(4, request(7, sequence));
@@ -98,7 +98,7 @@ fn duplicate_of_acknowledged_request_is_rejected() {
 #[test]
 fn request_cannot_acknowledge_itself() {
     let mut store = Store::default();
-    let self_acking = request(7, 5).with(|id| id.answered_below = u64::MAX);
+    let self_acking = request(7, 5).with(|id| id.acknowledged_below = u64::MAX);
     let first = store.write(1, self_acking);
     assert!(first.result.is_ok());
     assert_eq!(store.write(2, self_acking), first);
@@ -115,7 +115,7 @@ fn full_session_rejects_requests_until_outcomes_are_acknowledged() {
     // Duplicates and other clients are still served.
     assert!(store.write(5001, request(7, 1)).result.is_ok());
     assert!(store.write(5002, request(8, 1)).result.is_ok());
-    let acking = next.with(|id| id.answered_below = 2);
+    let acking = next.with(|id| id.acknowledged_below = 2);
     assert!(store.write(5003, acking).result.is_ok());
 }
 
@@ -136,10 +136,10 @@ fn least_recently_used_session_is_evicted() {
     assert_eq!(evicted.result, Err(Refusal::SessionExpired));
     assert_eq!(store.records(), records);
     // A client created after the last use of every evicted session is known to be new.
-    let born = |born| first_request(9999, born);
-    let rejected = store.write(5004, born(2));
+    let start_index = |start_index| first_request(9999, start_index);
+    let rejected = store.write(5004, start_index(2));
     assert_eq!(rejected.result, Err(Refusal::SessionExpired));
-    assert!(store.write(5005, born(3)).result.is_ok());
+    assert!(store.write(5005, start_index(3)).result.is_ok());
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn state_with_full_sessions_and_leases_stays_within_size_limit() {
         for sequence in 1..=40 {
             index += 1;
             let id = RequestId {
-                born: LogIndex(u64::MAX),
+                start_index: LogIndex(u64::MAX),
                 ..request(client << 50 | client, u64::MAX - sequence)
             };
             store.submit(index, id, overwrite(0));

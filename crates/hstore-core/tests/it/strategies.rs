@@ -213,18 +213,20 @@ fn membership_command(domain: Domain) -> BoxedStrategy<Command> {
 }
 
 pub(crate) fn request_id() -> impl Strategy<Value = RequestId> {
-    any::<(u64, u64, u64, u64)>().prop_map(|(client, sequence, answered_below, born)| RequestId {
-        client,
-        sequence,
-        answered_below,
-        born: LogIndex(born),
+    any::<(u64, u64, u64, u64)>().prop_map(|(client, sequence, acknowledged_below, start_index)| {
+        RequestId {
+            client,
+            sequence,
+            acknowledged_below,
+            start_index: LogIndex(start_index),
+        }
     })
 }
 
 pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
     (option::of(request_id()), command(Any)).prop_map(|(request, command)| Proposal {
         request,
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         command,
     })
 }

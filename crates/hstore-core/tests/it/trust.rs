@@ -64,7 +64,7 @@ fn replacement_requires_root_and_ignores_alarms() {
         store.run(Command::Auth(command)).unwrap();
     }
     for (principal, expected) in [
-        (Principal::Nobody, Err(AuthRefusal::UserEmpty.into())),
+        (Principal::Anonymous, Err(AuthRefusal::UserEmpty.into())),
         (
             store.user("other"),
             Err(AuthRefusal::PermissionDenied.into()),
@@ -121,7 +121,7 @@ fn trust_encoding_is_stable_and_round_trips() {
     let before = store.machine.trust().clone();
     let proposal = golden::encoder(Proposal::encode, Proposal::decode);
     let lines = [
-        proposal("first", replace(&Principal::Nobody, 0, "document")),
+        proposal("first", replace(&Principal::Anonymous, 0, "document")),
         proposal("by a node", replace(&Principal::Node, 300, "document")),
         golden::line("state", &store.restart()),
     ];

@@ -28,7 +28,7 @@ fn store() -> Store {
 
 /// An empty `key` or a `ttl_s` of 0 omits that option.
 fn with(key: &str, ttl_s: u64, command: Command) -> Command {
-    let request = Proposal::new(Principal::Nobody, command.clone()).encode();
+    let request = Proposal::new(Principal::Anonymous, command.clone()).encode();
     let key = (!key.is_empty()).then(|| IdempotencyKey::new(key.as_bytes(), &[&request]));
     command.with_options(WriteOptions::new(key, NonZeroU64::new(ttl_s)))
 }
@@ -61,7 +61,7 @@ impl Store {
     }
 
     fn send(&mut self, key: &str, ttl_s: u64, command: Command) -> Outcome {
-        self.send_as(Principal::Nobody, with(key, ttl_s, command))
+        self.send_as(Principal::Anonymous, with(key, ttl_s, command))
     }
 
     fn lease_of(&self, key: &str) -> i64 {
@@ -420,7 +420,7 @@ fn key_from_version_3_is_recognized_under_its_new_digest() {
         (current(b"b", b"b2"), Err(Refusal::IdempotencyKeyReused)),
     ] {
         let command = set("v").with_options(WriteOptions::new(Some(key), None));
-        let outcome = store.send_as(Principal::Nobody, command);
+        let outcome = store.send_as(Principal::Anonymous, command);
         assert_eq!(outcome.result.map(|_| outcome.revision.0), expected);
     }
 }

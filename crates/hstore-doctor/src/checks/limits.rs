@@ -41,7 +41,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         };
         // Nodes before 0.3.0 report only these numbers.
         let derived = [
-            QUOTA.usage(stats.room_bytes, stats.quota_bytes),
+            QUOTA.usage(stats.logical_bytes, stats.quota_bytes),
             OPEN_FILES.usage(stats.open_files, stats.open_files_max),
         ]
         .map(problem);

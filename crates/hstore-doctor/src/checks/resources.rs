@@ -1,10 +1,9 @@
 //! Resource checks: fsync latency, disk space, open files and watch backlog.
 
-use hstore_client::v1::{DiskExamination, Vitals};
+use hstore_client::v1::{DiskExamination, NodeStats};
 use hstore_core::capacity::OPEN_FILES;
 
-use crate::text;
-use crate::{Code, DiskFacts, Finding, NodeFacts, Severity, median};
+use crate::{Code, DiskFacts, Finding, NodeFacts, Severity, median, text};
 
 use Severity::{Note, Problem};
 
@@ -97,7 +96,7 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
 }
 
 /// `connections_max` is 0 if unknown.
-fn check_file_limit(name: &str, stats: &Vitals, connections_max: u64) -> Option<Finding> {
+fn check_file_limit(name: &str, stats: &NodeStats, connections_max: u64) -> Option<Finding> {
     let max = stats.open_files_max;
     let required = connections_max + connections_max / 3 + RESERVED_FILES;
     (connections_max > 0 && (1..required).contains(&max)).then(|| {
@@ -109,7 +108,7 @@ fn check_file_limit(name: &str, stats: &Vitals, connections_max: u64) -> Option<
     })
 }
 
-fn check_watchers(name: &str, stats: &Vitals) -> Option<Finding> {
+fn check_watchers(name: &str, stats: &NodeStats) -> Option<Finding> {
     let backlog = stats.watch_waiting_bytes;
     (backlog > BACKLOG_BYTES_MAX).then(|| {
         let message = format!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hstore_client::v1::{
     Alarm, CertificateInfo, ClusterDescription, DiskExamination, ExamineResponse,
-    GetBackupStatusResponse, NodeStatusResponse, PeerTiming, ProbeResponse, TlsMode, Vitals,
+    GetBackupStatusResponse, NodeStats, NodeStatusResponse, PeerTiming, ProbeResponse, TlsMode,
 };
 use hstore_core::capacity;
 
@@ -26,7 +26,7 @@ fn healthy_node(id: u64) -> NodeFacts {
     let status = node.status.get_or_insert_default();
     status.leader = 1;
     status.process.get_or_insert_default().version = "0.1.0".to_owned();
-    let stats = status.vitals.get_or_insert_default();
+    let stats = status.stats.get_or_insert_default();
     (stats.open_files, stats.open_files_max) = (40, 65_536);
     node
 }
@@ -70,8 +70,8 @@ impl Facts {
         self.nodes[2].status.as_mut().unwrap()
     }
 
-    fn stats(&mut self) -> &mut Vitals {
-        self.status().vitals.as_mut().unwrap()
+    fn stats(&mut self) -> &mut NodeStats {
+        self.status().stats.as_mut().unwrap()
     }
 
     fn disk(&mut self) -> &mut DiskExamination {
@@ -267,7 +267,7 @@ fn quota_applies_to_data_rather_than_file_size() {
     ] {
         check(expected, |facts| {
             let stats = facts.stats();
-            (stats.room_bytes, stats.engine_bytes, stats.quota_bytes) = (used, files, 100);
+            (stats.logical_bytes, stats.engine_bytes, stats.quota_bytes) = (used, files, 100);
         });
     }
 }
@@ -544,7 +544,7 @@ fn each_near_limit_is_reported_once_and_names_no_flag() {
         };
         let findings = check(&expected, |facts| {
             for (node, used) in facts.nodes.iter_mut().zip(79..) {
-                let stats = node.status.as_mut().unwrap().vitals.as_mut().unwrap();
+                let stats = node.status.as_mut().unwrap().stats.as_mut().unwrap();
                 stats.problems.extend(limit_problem(limit.usage(used, 100)));
             }
         });

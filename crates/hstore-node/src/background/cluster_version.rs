@@ -81,7 +81,7 @@ impl VersionRaiser {
                 tracing::info!(%version, "raising the cluster version");
                 consensus.propose_cluster_version(version).await;
             }
-            if can_stamp && current() >= ClusterVersion::TOPOLOGY && !is_stamping() {
+            if can_stamp && current() >= ClusterVersion::V5 && !is_stamping() {
                 // The history of times starts with this entry, even if the cluster is idle.
                 let _retried = consensus.propose(Vec::new(), None).await;
             }

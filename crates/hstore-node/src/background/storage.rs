@@ -70,14 +70,15 @@ impl StoreMaintenance {
             voters.clone_from(&membership.voters);
             let store = self.consensus.store().clone();
             let stats = store.stats();
-            let is_large = stats.recent_bytes >= (self.local.config.recent_bytes_max / 4) as u64;
-            let age_max = match stats.recent_bytes {
+            let is_large =
+                stats.write_buffer_bytes >= (self.local.config.write_buffer_bytes_max / 4) as u64;
+            let age_max = match stats.write_buffer_bytes {
                 FLUSH_EARLY_BYTES_MIN.. => FLUSH_EARLY_AFTER,
                 _ => FLUSH_AFTER,
             };
             let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
             let log_bytes = self.consensus.appended_bytes();
-            let new_bytes = stats.recent_bytes.max(log_bytes - flushed_log_bytes);
+            let new_bytes = stats.write_buffer_bytes.max(log_bytes - flushed_log_bytes);
             let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
             if !is_large && !is_due && !has_new_voters {
                 continue;

@@ -143,7 +143,7 @@ mod tests {
             ..Limits::default()
         };
         let claim = |name: &'static str| Claim {
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             name: name.into(),
             lease: ClaimLease::Named(255),
             kind: ClaimKind::Lock,

@@ -11,7 +11,7 @@ pub(crate) enum Cause {
     #[error("the acknowledged entry {0} is missing: the data directory was rolled back")]
     RolledBack(LogIndex),
     #[error("the cluster's data fits the disk only without this member's old data")]
-    NoRoom,
+    NoSpace,
     #[error(
         "the leader lacks the committed entry {0}, so a majority has lost writes that only this \
          node's old files have"
@@ -33,7 +33,7 @@ impl Cause {
     /// Returns false if the replica's files may have writes that the other members have lost.
     pub(crate) fn leaves_redundant_files(&self) -> bool {
         match self {
-            Cause::Damage(_) | Cause::RolledBack(_) | Cause::NoRoom => true,
+            Cause::Damage(_) | Cause::RolledBack(_) | Cause::NoSpace => true,
             Cause::LeaderLacksEntry(_)
             | Cause::OtherHistory(_)
             | Cause::Outvoted(_)

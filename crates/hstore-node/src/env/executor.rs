@@ -14,7 +14,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 /// Provides executors: threads in the server, inline execution in the simulator.
 pub trait Executors: Send + Sync {
     /// Creates a dedicated serial executor. It stops when its last clone is dropped.
-    fn lane(&self, name: &'static str) -> Executor;
+    fn executor(&self, name: &'static str) -> Executor;
 
     /// Runs a disk read on the shared read pool, in no particular order. The job is queued if all
     /// threads are busy; the caller must bound that queue.
@@ -78,7 +78,7 @@ impl From<ExecutorClosed> for io::Error {
 pub struct InlineExecutors;
 
 impl Executors for InlineExecutors {
-    fn lane(&self, _name: &'static str) -> Executor {
+    fn executor(&self, _name: &'static str) -> Executor {
         Executor::new(|job| {
             job();
             Ok(())

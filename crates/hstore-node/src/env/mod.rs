@@ -47,7 +47,7 @@ pub struct Env {
     /// The disk that holds the log, the snapshot files and the identity.
     pub disk: Arc<dyn Disk>,
     /// The executors for blocking work.
-    pub lanes: Arc<dyn Executors>,
+    pub executors: Arc<dyn Executors>,
     /// The wall clock.
     pub clock: Arc<dyn WallClock>,
     /// The factory for storage engines.

@@ -225,7 +225,7 @@ pub enum TransportError {
     },
     /// The host refused the connection, so the peer's process is not running.
     #[error("the peer is not running: {reason}")]
-    NobodyListens {
+    ConnectionRefused {
         /// The underlying error.
         reason: String,
     },

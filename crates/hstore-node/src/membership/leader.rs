@@ -123,7 +123,7 @@ impl Members {
         match self.consensus.replication_lag(node) {
             Some(_) if self.is_ready(node) && (is_replica || self.stays_learner(node)) => {
                 self.remove_old_ids(&membership, node, &member).await?;
-                Ok(JoinProgress::Waits)
+                Ok(JoinProgress::AwaitingPromotion)
             }
             Some(behind) if self.is_ready(node) => {
                 self.make_voter(&membership, node, &member).await?;

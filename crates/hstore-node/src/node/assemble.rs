@@ -109,7 +109,7 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         consensus.snapshot_files().clone(),
         &config,
     );
-    let readers = ReadPool::new(env.lanes.clone(), POOLED_READS_MAX);
+    let readers = ReadPool::new(env.executors.clone(), POOLED_READS_MAX);
     let barrier = Arc::new(ReadBarrier {
         consensus: consensus.clone(),
         reads: reads.clone(),
@@ -149,9 +149,9 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
         fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
         is_behind: watch::Sender::new(false),
-        responses: ResponsePool::new(config.answer_bytes_max),
+        responses: ResponsePool::new(config.response_limits),
         hub: Arc::new(Hub::new(store, watches)),
-        remote_traces: RemoteTraces::new(config.follows_requests),
+        remote_traces: RemoteTraces::new(config.is_tracing),
         claims: Arc::new(Semaphore::new(CLAIMS_MAX)),
         hashes: Arc::new(Semaphore::new(1)),
         repair: Arc::new(repair::Context {

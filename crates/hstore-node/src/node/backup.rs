@@ -69,7 +69,7 @@ impl Node {
         let Ok(Ok(permit)) = timeout_at(deadline, slot).await else {
             return Err(NodeError::Overloaded);
         };
-        let open = || self.shared.env.lanes.lane("backup");
+        let open = || self.shared.env.executors.executor("backup");
         let executor = self.shared.backup_executor.get_or_init(open).clone();
         let (snapshot, outgoing) = self.prepare_backup(&executor, encode, deadline).await?;
         Ok(Backup {

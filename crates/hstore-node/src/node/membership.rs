@@ -43,7 +43,7 @@ impl Node {
     }
 
     /// Adds an allocated node as a learner and promotes it once it has caught up. The progress
-    /// channel closes after `Voter`, `Waits` or an error. Call again to resume an interrupted join.
+    /// channel closes after `Voter`, `AwaitingPromotion` or an error. Call again to resume an interrupted join.
     pub fn add_member(
         &self,
         node: NodeId,

@@ -121,7 +121,7 @@ impl Node {
                         Err(HistoryRefusal::Denied(refusal)) => {
                             Some(Err(NodeError::Denied(refusal)))
                         }
-                        Err(HistoryRefusal::NoRoom) => None,
+                        Err(HistoryRefusal::OverBudget) => None,
                     },
                 )
             },

@@ -76,7 +76,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.shared
-            .wait_for_cluster_version(ClusterVersion::TOPOLOGY, deadline)
+            .wait_for_cluster_version(ClusterVersion::V5, deadline)
             .await?;
         urls.iter().try_for_each(|url| self.check_unused(node, url))
     }

@@ -89,7 +89,7 @@ async fn start(
     repair_config: Option<RepairConfigSource>,
 ) -> Result<Arc<Shared>, StartError> {
     validate_config(&config)?;
-    let identity_executor = env.lanes.lane("identity");
+    let identity_executor = env.executors.executor("identity");
     let (identity, replacement, history, mut storage) =
         open_directory(&config, &env, &identity_executor).await?;
     let shutdown = Shutdown::new(history.may_restart(env.clock.since_epoch()));
@@ -105,7 +105,7 @@ async fn start(
         directory.fence_cluster(*cluster);
     }
     let rpc = RpcClient::new(directory, tasks.clone());
-    let flusher = env.lanes.lane("flush");
+    let flusher = env.executors.executor("flush");
     let process = tasks.random("process");
     let lineage = Lineage::new(&history.lineage, process);
     let builder = ConsensusBuilder {
@@ -238,7 +238,7 @@ async fn open_directory(
     let open = move || {
         let (disk, dir) = (&*env.disk, &config.data_dir);
         let mut identity = Identity::read(disk, dir)?.ok_or(StartError::NoIdentity)?;
-        if identity.stage == Stage::Drawn {
+        if identity.stage == Stage::Unassigned {
             return Err(StartError::NoCluster);
         }
         let progress = replacement::prepare(&env, dir, &mut identity)?;

@@ -173,7 +173,7 @@ fn spawn_health(shared: &Shared) {
 }
 
 fn spawn_storage(shared: &Shared, flusher: Executor) {
-    let (tasks, compactor) = (&shared.tasks, shared.env.lanes.lane("compact"));
+    let (tasks, compactor) = (&shared.tasks, shared.env.executors.executor("compact"));
     let store = || task!(shared => StoreMaintenance(consensus, local, capacity, shutdown));
     tasks.spawn_critical("flusher", store().flush(flusher.clone()));
     tasks.spawn_critical("compaction", store().compact(compactor.clone()));

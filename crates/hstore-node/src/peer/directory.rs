@@ -261,7 +261,7 @@ impl Directory {
             match timeout(HEAD_START, running.next()).await {
                 Ok(Some(Ok(connection))) => return Ok(connection),
                 // The member counts as down only if nothing listens at any of its addresses.
-                Ok(Some(Err(TransportError::NobodyListens { .. }))) if failure.is_some() => {}
+                Ok(Some(Err(TransportError::ConnectionRefused { .. }))) if failure.is_some() => {}
                 Ok(Some(Err(error))) => failure = Some(error),
                 Ok(None) => break,
                 Err(_still_dialing) => {}
@@ -321,7 +321,7 @@ impl Directory {
         for _ in 0..DIAL_ATTEMPTS {
             let dial = self.connect(node, Class::Control);
             match timeout(DIAL_TIMEOUT, dial).await {
-                Ok(Err(TransportError::NobodyListens { .. })) => return true,
+                Ok(Err(TransportError::ConnectionRefused { .. })) => return true,
                 Ok(Err(TransportError::Unreachable { .. })) => sleep(DIAL_INTERVAL).await,
                 Ok(Ok(_) | Err(TransportError::Refused { .. })) | Err(_) => return false,
             }

@@ -239,7 +239,7 @@ async fn run_channel(
                     TransportError::Refused { code, reason } => {
                         CallError::Rejected(Rejection { code, reason })
                     }
-                    TransportError::NobodyListens { reason }
+                    TransportError::ConnectionRefused { reason }
                     | TransportError::Unreachable { reason } => CallError::Unreachable(reason),
                 };
                 let _gone = first.responder.send(Err(error.clone()));

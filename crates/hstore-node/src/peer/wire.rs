@@ -96,7 +96,7 @@ pub(crate) fn encode_progress(progress: JoinProgress) -> Bytes {
         JoinProgress::Learner => (1, 0),
         JoinProgress::CatchingUp { behind } => (2, behind),
         JoinProgress::Voter => (3, 0),
-        JoinProgress::Waits => (4, 0),
+        JoinProgress::AwaitingPromotion => (4, 0),
     };
     encode(&ProgressWire { step, behind })
 }
@@ -109,7 +109,7 @@ pub(crate) fn decode_progress(bytes: &Bytes) -> Option<JoinProgress> {
             behind: wire.behind,
         }),
         3 => Some(JoinProgress::Voter),
-        4 => Some(JoinProgress::Waits),
+        4 => Some(JoinProgress::AwaitingPromotion),
         _ => None,
     }
 }
@@ -233,7 +233,7 @@ mod tests {
             JoinProgress::Learner,
             JoinProgress::CatchingUp { behind: 4 },
             JoinProgress::Voter,
-            JoinProgress::Waits,
+            JoinProgress::AwaitingPromotion,
         ] {
             assert_eq!(decode_progress(&encode_progress(progress)), Some(progress));
         }

@@ -236,7 +236,7 @@ mod tests {
         ] {
             let (mut batcher, pipeline) = (Batcher::default(), Pipeline::for_frames());
             let _backlog = [20_000; 3].map(|cost| push(&mut batcher, 7, cost));
-            let proposal = Proposal::new(Principal::Nobody, command);
+            let proposal = Proposal::new(Principal::Anonymous, command);
             let share = ClientId(7)
                 .scope(async { Share::new(&proposal, 20, 0) })
                 .await;

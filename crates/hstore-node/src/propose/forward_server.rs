@@ -218,7 +218,7 @@ mod tests {
     async fn trace_context_propagates_to_leader() {
         let mut finished = round_trip(b"word", outcome()).await;
         let trace = finished.recv().await.unwrap();
-        assert_eq!((&trace.word[..], trace.is_done), (&b"word"[..], true));
+        assert_eq!((&trace.context[..], trace.is_done), (&b"word"[..], true));
         assert!(trace.moments.queued.unwrap() <= trace.left);
         let mut finished = round_trip(b"", outcome()).await;
         assert!(finished.recv().await.is_none(), "unexpected trace");

@@ -320,8 +320,7 @@ impl Consensus {
         let has_status = version >= ClusterVersion::CLUSTER_TIME;
         let is_supported = has_status
             || self.store.stamp_clock().is_some()
-            || version >= ClusterVersion::TOPOLOGY
-                && self.peers_store_stamps.load(Ordering::Relaxed);
+            || version >= ClusterVersion::V5 && self.peers_store_stamps.load(Ordering::Relaxed);
         if !is_supported {
             return None;
         }

@@ -31,7 +31,7 @@ impl Consensus {
             // Reads on every node may wait for this node's sync.
             && !self.disk.is_unhealthy()
             && !self.disk.admission.is_limited()
-            && self.store.cluster_version() >= ClusterVersion::TOPOLOGY
+            && self.store.cluster_version() >= ClusterVersion::V5
             && self.settings.borrow().options().get(FOLLOWER_COMMIT) != Some("off")
             && can_commit(&self.raft.server_metrics().borrow_watched().membership_config, [self.node, leader])
     }

@@ -27,7 +27,7 @@ impl Consensus {
     pub(crate) fn sample_disk(&self) {
         // A flush matters only while apply waits for it. Each of its steps shrinks the buffer.
         let flushes = self.store.needs_flush().then(|| Activity {
-            completed: self.store.stats().recent_bytes,
+            completed: self.store.stats().write_buffer_bytes,
             pending: 1,
         });
         let activities = [

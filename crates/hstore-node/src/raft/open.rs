@@ -126,12 +126,12 @@ impl ConsensusBuilder<'_> {
 
     /// Wraps the storage in openraft's interfaces.
     pub(super) fn wrap(&self, storage: Storage) -> Result<(Log, StateMachine), StartError> {
-        let (executors, shutdown) = (&self.env.lanes, || self.shutdown.clone());
-        let log_executor = executors.lane("log");
-        let snapshot_executor = executors.lane("snapshot");
+        let (executors, shutdown) = (&self.env.executors, || self.shutdown.clone());
+        let log_executor = executors.executor("log");
+        let snapshot_executor = executors.executor("snapshot");
         let (wal, recovered, store) = (storage.wal, storage.recovered, storage.store);
-        let timeline = Timeline::new(self.config.follows_requests);
-        let (reader, remover) = (wal.reader(), executors.lane("old log"));
+        let timeline = Timeline::new(self.config.is_tracing);
+        let (reader, remover) = (wal.reader(), executors.executor("old log"));
         let writer = LogWriter::new(
             wal,
             recovered.vote.clone(),
@@ -170,7 +170,7 @@ impl ConsensusBuilder<'_> {
             flush: None,
             hold: self.hold.clone(),
             fence: self.fence.clone(),
-            executor: executors.lane("apply"),
+            executor: executors.executor("apply"),
             log: log.clone(),
             start_term: log.term(),
             applied: watch::Sender::new(AppliedState {
@@ -182,7 +182,7 @@ impl ConsensusBuilder<'_> {
             settings: watch::Sender::new(store.settings()),
             trust: watch::Sender::new(store.trust()),
             auth: watch::Sender::new(store.auth()),
-            replies: ReplyBudget::new(self.config.answer_bytes_max),
+            replies: ReplyBudget::new(self.config.response_limits),
             outcomes: LocalOutcomes::default(),
             clock: LeaseClock::new(time, next_expiry, self.config.lease_clock_runs),
             store,

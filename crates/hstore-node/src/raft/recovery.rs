@@ -116,7 +116,7 @@ impl<'a> Recovery<'a> {
             setup: StoreConfig {
                 limits: StoreLimits {
                     cache_bytes: config.cache_bytes,
-                    recent_bytes_max: config.recent_bytes_max,
+                    write_buffer_bytes_max: config.write_buffer_bytes_max,
                     block_bytes: config.block_bytes,
                     segment_bytes: config.data_segment_bytes,
                     index_bytes_max: config.index_bytes_max,

@@ -24,8 +24,8 @@ impl ReplyBudget {
     /// Takes a part of the limits of ranges, because a reply is copied whole when it is encoded.
     pub(super) fn new(ranges: ResponseLimits) -> ReplyBudget {
         ReplyBudget(ResponsePool::new(ResponseLimits {
-            all: ranges.all / 2,
-            one: RESPONSE_BYTES_MAX.min(ranges.one / 4),
+            total: ranges.total / 2,
+            single: RESPONSE_BYTES_MAX.min(ranges.single / 4),
         }))
     }
 

@@ -117,7 +117,7 @@ impl Builder {
         let env = Env {
             transport: Arc::new(DialFn(|| unreachable!("storage opens no connections"))),
             disk: Arc::new(self.disk.clone()),
-            lanes: Arc::new(executors),
+            executors: Arc::new(executors),
             clock: Arc::new(FixedClock),
             engine: Arc::new(MemorySource::new()),
             seed: 1,
@@ -127,7 +127,7 @@ impl Builder {
             config: &config,
             env: &env,
             identity: &first_node(),
-            flusher: env.lanes.lane("flush"),
+            flusher: env.executors.executor("flush"),
             shutdown: Shutdown::default(),
             fence: super::Fence::default(),
             hold: Arc::default(),

@@ -115,7 +115,7 @@ impl Confirmer {
         };
         let needs_witnesses = |view: &View| {
             !view.is_quorum(&[self.consensus.node(), leader])
-                && self.consensus.store().cluster_version() >= ClusterVersion::TOPOLOGY
+                && self.consensus.store().cluster_version() >= ClusterVersion::V5
         };
         let Some(view) = view.filter(needs_witnesses) else {
             return call(&[]).await;

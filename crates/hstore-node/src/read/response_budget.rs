@@ -57,7 +57,7 @@ pub(crate) struct ResponsePool {
 
 impl ResponsePool {
     pub(crate) fn new(bytes_max: ResponseLimits) -> Arc<ResponsePool> {
-        let chunks = (bytes_max.all / CHUNK_BYTES).min(u32::MAX as usize);
+        let chunks = (bytes_max.total / CHUNK_BYTES).min(u32::MAX as usize);
         let shared_chunks = chunks - chunks / RESERVE_DIVISOR;
         Arc::new(ResponsePool {
             bytes_max,
@@ -190,7 +190,7 @@ impl ResponsePermit {
     /// cannot succeed.
     pub fn exceeded_limit(&self) -> Option<usize> {
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
-        is_too_large.then_some(self.pool.bytes_max.one)
+        is_too_large.then_some(self.pool.bytes_max.single)
     }
 
     /// Replaces the error of a read that has exceeded the per-response limit.
@@ -341,7 +341,7 @@ impl ResponseBudget for ResponsePermit {
     fn take(&self, bytes: usize) -> bool {
         let before = self.used.load(Ordering::Relaxed);
         let used = before.saturating_add(self.cost.map_or(bytes, |cost| cost(bytes)));
-        if used > self.pool.bytes_max.one {
+        if used > self.pool.bytes_max.single {
             self.is_too_large.store(true, Ordering::Relaxed);
             return false;
         }
@@ -379,7 +379,7 @@ impl ResponseBudget for ResponsePermit {
         };
         omitted.values.push((index, bytes));
         omitted.bytes += bytes;
-        if self.used.load(Ordering::Relaxed) + omitted.bytes > self.pool.bytes_max.one {
+        if self.used.load(Ordering::Relaxed) + omitted.bytes > self.pool.bytes_max.single {
             self.is_too_large.store(true, Ordering::Relaxed);
             return ValueUse::Refused;
         }
@@ -394,10 +394,10 @@ mod tests {
     use super::*;
 
     /// Creates a pool with limits in units of [`CHUNK_BYTES`].
-    fn new_pool(all: usize, one: usize) -> Arc<ResponsePool> {
+    fn new_pool(total: usize, single: usize) -> Arc<ResponsePool> {
         ResponsePool::new(ResponseLimits {
-            all: all * CHUNK_BYTES,
-            one: one * CHUNK_BYTES,
+            total: all * CHUNK_BYTES,
+            single: one * CHUNK_BYTES,
         })
     }
 

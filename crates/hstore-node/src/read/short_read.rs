@@ -31,7 +31,7 @@ pub(crate) fn read(
     Ok(if takes_long {
         Attempt::TakesLong
     } else {
-        Attempt::NoRoom
+        Attempt::OverBudget
     })
 }
 

@@ -106,7 +106,7 @@ impl Space {
         let segment = u64::from(context.local.config.segment_bytes);
         let (wal, wal_min) = (log.segments * segment, WAL_SEGMENTS_MIN * segment);
         let total = free.saturating_add(wal + store.segment_bytes());
-        let flushed = free.saturating_sub(store.stats().recent_bytes);
+        let flushed = free.saturating_sub(store.stats().write_buffer_bytes);
         let (capacity, in_wal) = (total.saturating_sub(wal_min), wal.saturating_sub(log.bytes));
         Space {
             segment,

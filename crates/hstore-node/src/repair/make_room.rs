@@ -47,7 +47,7 @@ impl RoomMaker {
             self.waiting_since = Some(Instant::now());
         } else if since.elapsed() >= PATIENCE {
             self.waiting_since = None;
-            context.request_replacement(Cause::NoRoom);
+            context.request_replacement(Cause::NoSpace);
         }
     }
 }

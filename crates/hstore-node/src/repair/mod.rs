@@ -70,7 +70,7 @@ pub(crate) fn follow_settings(context: &Arc<Context>, source: RepairConfigSource
 
 /// Loads the result of the last scrub and spawns the tasks.
 pub(crate) async fn start(context: &Arc<Context>, spare: SpareLearner) {
-    let executor = context.env.lanes.lane("scrub");
+    let executor = context.env.executors.executor("scrub");
     if context.state.executor.set(executor).is_err() {
         return;
     }
@@ -92,7 +92,7 @@ pub(crate) async fn start(context: &Arc<Context>, spare: SpareLearner) {
     context.consensus.log_damage().enable_repair();
     let tasks = &context.tasks;
     tasks.spawn_critical("scrub", run(context.clone(), has_restarted));
-    let executor = context.env.lanes.lane("disk space");
+    let executor = context.env.executors.executor("disk space");
     tasks.spawn_critical("disk space", disk_space::run(context.clone(), executor));
     tasks.spawn_critical("spare learner", spare.run());
 }

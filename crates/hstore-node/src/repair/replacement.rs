@@ -46,7 +46,7 @@ pub(crate) fn prepare(
         Err(IdentityError::Corrupt) => Identity::unassigned(Incarnation(split_mix(env.seed) | 1)),
         Err(error) => return Err(error),
     };
-    if successor.stage == Stage::Drawn {
+    if successor.stage == Stage::Unassigned {
         return Ok(Progress::Fenced(successor.incarnation));
     }
     if successor.node != identity.node {

@@ -103,7 +103,7 @@ pub(super) async fn check_space_for_copy(context: &Context) -> Result<(), Obstac
         return Ok(());
     }
     let stats = context.consensus.store().stats();
-    check_free_space(context, stats.live_bytes + stats.recent_bytes).await
+    check_free_space(context, stats.live_bytes + stats.write_buffer_bytes).await
 }
 
 /// Purges the log up to the newest snapshot, and removes the spare files and the segments before

@@ -183,6 +183,6 @@ impl Shared {
 /// Returns whether the state machine recognizes a retry of `proposal`.
 fn is_idempotent(proposal: &Proposal) -> bool {
     // If the session of a request without a start index is evicted, a retry counts as new.
-    let has_start = |request: RequestId| request.born < LogIndex(u64::MAX);
+    let has_start = |request: RequestId| request.start_index < LogIndex(u64::MAX);
     proposal.request.is_some_and(has_start) && proposal.command.is_deduplicated()
 }

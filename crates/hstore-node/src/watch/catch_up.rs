@@ -29,7 +29,7 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
     let tombstones = hub.limits().tombstone_bytes_max;
     let buffered = history.store.bounded_tail(from, bytes, tombstones);
     if let Some(chunk) = buffered.filter(|chunk| chunk.next > from) {
-        hub.deliver(&batch, HistoryRead::Stretch(chunk));
+        hub.deliver(&batch, HistoryRead::Chunk(chunk));
         return true;
     }
     // The index finds the changes to a few keys at once, so the ranges of other watchers would only
@@ -41,7 +41,7 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
     keys.dedup();
     let read = move |store: &Store| store.bounded_changes(&keys, from, bytes, tombstones);
     match history.fetch(read).await {
-        Some(HistoryRead::Stretch(chunk)) if chunk.next == from => {
+        Some(HistoryRead::Chunk(chunk)) if chunk.next == from => {
             match LargeRevision::read(history, from).await {
                 Some(large) => hub.deliver_large(&batch, &large),
                 None => hub.postpone(&batch),

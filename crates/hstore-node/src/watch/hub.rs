@@ -247,7 +247,7 @@ impl Hub {
             return;
         }
         match history {
-            HistoryRead::Stretch(chunk) => state.publish(chunk),
+            HistoryRead::Chunk(chunk) => state.publish(chunk),
             HistoryRead::Compacted(compacted) => state.skip_compacted(compacted),
         }
         state.sweep(self.limits.slice_len, self.store.revision());
@@ -309,7 +309,7 @@ impl Hub {
         self.recheck_permissions(&mut state);
         let revision = self.store.revision();
         match history {
-            HistoryRead::Stretch(chunk) => state.deliver(batch, &chunk, revision),
+            HistoryRead::Chunk(chunk) => state.deliver(batch, &chunk, revision),
             HistoryRead::Compacted(compacted) => state.cancel_compacted(batch, compacted, revision),
         }
         drop(state);

@@ -50,7 +50,7 @@ impl LargeRevision {
             let read = move |store: &Store| {
                 store.revision_part(Position { revision, sub }, 4 * STEP_BYTES)
             };
-            let HistoryRead::Stretch(chunk) = history.fetch(read).await? else {
+            let HistoryRead::Chunk(chunk) = history.fetch(read).await? else {
                 return None;
             };
             let Some(last) = chunk.records.last() else {
@@ -169,7 +169,7 @@ impl LargeDelivery {
 
 fn load(store: &Store, request: &WatchRequest, from: Position) -> Result<Step, StoreFault> {
     let records = match store.revision_part(from, STEP_BYTES)? {
-        HistoryRead::Stretch(chunk) => chunk.records,
+        HistoryRead::Chunk(chunk) => chunk.records,
         HistoryRead::Compacted(compacted) => return Ok(Err(compacted)),
     };
     let (mut events, mut bytes, mut next) = (Vec::new(), 0, u32::MAX);

@@ -92,7 +92,7 @@ pub(crate) async fn run_tail(
             1
         };
         if let Some((from, chunk)) = held {
-            hub.publish(from, HistoryRead::Stretch(chunk));
+            hub.publish(from, HistoryRead::Chunk(chunk));
         }
     }
 }
@@ -139,11 +139,11 @@ pub(super) async fn tail_step(hub: &Hub, history: &HistorySource) -> bool {
         move |store: &Store| store.bounded_changes(&[KeyRange::all()], from, bytes, tombstones);
     let buffered = history.store.bounded_tail(from, bytes, tombstones);
     let result = match buffered.filter(|chunk| chunk.next > from) {
-        Some(chunk) => Some(HistoryRead::Stretch(chunk)),
+        Some(chunk) => Some(HistoryRead::Chunk(chunk)),
         None => history.fetch(read).await,
     };
     match result {
-        Some(HistoryRead::Stretch(chunk)) if chunk.next == from => {
+        Some(HistoryRead::Chunk(chunk)) if chunk.next == from => {
             if let Some(large) = LargeRevision::read(history, from).await {
                 hub.publish_large(large);
             }

@@ -22,7 +22,7 @@ use hstore_storage::disk::Disk as _;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CLUSTER, DATA, Host, Lanes, cluster, deadline, until};
+use super::{CLUSTER, DATA, Host, PausableExecutors, cluster, deadline, until};
 
 const COUNTER: &str = include_str!("../../../../examples/functions/counter.wat");
 const LOOP: &str = include_str!("../../../../examples/functions/loop.wat");
@@ -69,8 +69,8 @@ impl Request {
         self.id = Some(RequestId {
             client,
             sequence: 1,
-            answered_below: 0,
-            born: LogIndex(0),
+            acknowledged_below: 0,
+            start_index: LogIndex(0),
         });
         self
     }
@@ -96,11 +96,11 @@ impl Request {
 }
 
 /// Starts a cluster with the function `counter`.
-async fn setup() -> (Vec<Host>, Vec<Node>, Lanes) {
+async fn setup() -> (Vec<Host>, Vec<Node>, PausableExecutors) {
     let (hosts, nodes) = cluster().await;
     add(&nodes[1], "counter", COUNTER).await;
-    let lanes = hosts[0].network.lanes.clone();
-    (hosts, nodes, lanes)
+    let executors = hosts[0].network.executors.clone();
+    (hosts, nodes, executors)
 }
 
 async fn add(node: &Node, name: &str, text: &str) {
@@ -184,7 +184,7 @@ async fn call_that_is_not_applied_does_not_affect_its_successors() {
     }
     let counter = || call("counter");
     assert_eq!(counter().with_id(1).send(&nodes[2]).await, "1");
-    let principal = Principal::Nobody;
+    let principal = Principal::Anonymous;
     let (requests, expected): (Vec<_>, Vec<_>) = [
         (counter(), "2"),
         (
@@ -209,19 +209,19 @@ async fn call_that_is_not_applied_does_not_affect_its_successors() {
 }
 
 /// Queues `write` on the leader, and then runs the waiting chain before `write` is applied.
-async fn overtake(lanes: &Lanes, write: impl Future<Output = ()>) {
-    until(|| lanes.jobs(FAST) > 0).await;
-    tokio::join!(biased; write, async { lanes.resume(FAST) });
+async fn overtake(executors: &PausableExecutors, write: impl Future<Output = ()>) {
+    until(|| executors.jobs(FAST) > 0).await;
+    tokio::join!(biased; write, async { executors.resume(FAST) });
 }
 
 #[tokio::test(start_paused = true)]
 async fn call_is_evaluated_again_after_a_competing_put() {
-    let (_hosts, nodes, lanes) = setup().await;
+    let (_hosts, nodes, executors) = setup().await;
     // The first evaluation succeeds for one value and is rejected for the other.
     for old in ["1", "text"] {
         run(&nodes[0], put("k", old)).await;
-        lanes.pause(FAST);
-        let putting = overtake(&lanes, run(&nodes[0], put("k", "100")));
+        executors.pause(FAST);
+        let putting = overtake(&executors, run(&nodes[0], put("k", "100")));
         let (results, ()) = tokio::join!(send_all(&nodes[1], vec![call("counter"); 2]), putting);
         assert_eq!(results, ["101", "102"]);
     }
@@ -229,15 +229,15 @@ async fn call_is_evaluated_again_after_a_competing_put() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_is_notified_promptly_if_its_write_joins_a_later_entry() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     // These writes take the entry that was predicted for the call, and start pacing.
     let writing = async {
-        until(|| lanes.jobs(FAST) > 0).await;
+        until(|| executors.jobs(FAST) > 0).await;
         for _ in 0..10 {
             run(&nodes[0], put("other", "v")).await;
         }
-        lanes.resume(FAST);
+        executors.resume(FAST);
     };
     tokio::join!(call("counter").send(&nodes[1]), writing);
     sleep(Duration::from_millis(1)).await;
@@ -246,9 +246,9 @@ async fn follower_is_notified_promptly_if_its_write_joins_a_later_entry() {
 
 #[tokio::test(start_paused = true)]
 async fn call_is_evaluated_again_after_its_module_is_replaced() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
-    let replacing = overtake(&lanes, add(&nodes[0], "counter", TRAP));
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
+    let replacing = overtake(&executors, add(&nodes[0], "counter", TRAP));
     let (result, ()) = tokio::join!(call("counter").send(&nodes[1]), replacing);
     assert_eq!(result, "trap");
     let remove = || nodes[2].remove_function(&Principal::Node, "counter", deadline());
@@ -258,12 +258,12 @@ async fn call_is_evaluated_again_after_its_module_is_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn continuous_writes_do_not_starve_a_call() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     let mut writes = 0;
     let writing = async {
         loop {
-            until(|| lanes.jobs(FAST) > 0).await;
+            until(|| executors.jobs(FAST) > 0).await;
             // Every evaluation races with a write that was queued just before it.
             let write = async {
                 match writes % 2 {
@@ -271,7 +271,7 @@ async fn continuous_writes_do_not_starve_a_call() {
                     _ => assert_eq!(increment().send(&nodes[0]).await, "12"),
                 }
             };
-            tokio::join!(biased; write, async { lanes.step(FAST) });
+            tokio::join!(biased; write, async { executors.step(FAST) });
             writes += 1;
         }
     };
@@ -284,18 +284,18 @@ async fn continuous_writes_do_not_starve_a_call() {
 
 #[tokio::test(start_paused = true)]
 async fn held_write_proceeds_if_the_function_does_not_get_to_run() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     let writing = async {
-        until(|| lanes.jobs(FAST) > 0).await;
-        tokio::join!(biased; run(&nodes[0], put("k", "1")), async { lanes.step(FAST) });
-        until(|| lanes.jobs(FAST) > 0).await;
+        until(|| executors.jobs(FAST) > 0).await;
+        tokio::join!(biased; run(&nodes[0], put("k", "1")), async { executors.step(FAST) });
+        until(|| executors.jobs(FAST) > 0).await;
         let started_at = Instant::now();
         run(&nodes[0], put("other", "1")).await;
         assert_eq!(started_at.elapsed(), Duration::ZERO);
         run(&nodes[0], put("k", "5")).await;
         assert_eq!(started_at.elapsed().as_millis().div_ceil(1000), 1);
-        lanes.resume(FAST);
+        executors.resume(FAST);
     };
     let (result, ()) = tokio::join!(call("counter").send(&nodes[0]), writing);
     assert_eq!(result, "6");
@@ -303,12 +303,12 @@ async fn held_write_proceeds_if_the_function_does_not_get_to_run() {
 
 #[tokio::test(start_paused = true)]
 async fn looping_function_delays_neither_writes_nor_other_functions() {
-    let (_hosts, nodes, lanes) = setup().await;
+    let (_hosts, nodes, executors) = setup().await;
     let follower = &nodes[1];
     add(follower, "loop", LOOP).await;
     assert_eq!(call("loop").send(follower).await, "out_of_fuel");
     // From now on, its calls take until the end of the test. Each is forwarded in its own frame.
-    lanes.pause(SLOW);
+    executors.pause(SLOW);
     let looping = (0..10).map(|number| async move {
         sleep(Duration::from_millis(number)).await;
         call("loop")
@@ -317,12 +317,12 @@ async fn looping_function_delays_neither_writes_nor_other_functions() {
             .await
     });
     let others = async {
-        until(|| lanes.jobs(SLOW) > 0).await;
+        until(|| executors.jobs(SLOW) > 0).await;
         run(follower, put("k", "1")).await;
         assert_eq!(increment().send(follower).await, "2");
         assert_eq!(call("counter").send(follower).await, "3");
         // Another slow function would wait for one looping call, not for all ten.
-        assert_eq!(lanes.jobs(SLOW), 1);
+        assert_eq!(executors.jobs(SLOW), 1);
     };
     tokio::select! {
         results = join_all(looping) => panic!("{results:?}"),
@@ -332,9 +332,9 @@ async fn looping_function_delays_neither_writes_nor_other_functions() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_of_one_function_cannot_fill_the_queue() {
-    let (_hosts, nodes, lanes) = setup().await;
+    let (_hosts, nodes, executors) = setup().await;
     add(&nodes[0], "other", COUNTER).await;
-    lanes.pause(FAST);
+    executors.pause(FAST);
     // One function may use 16 MiB of the 64 MiB queue.
     let (name, argument) = ("counter".to_owned(), vec![0; 1 << 20].into());
     let flood = send_all(
@@ -343,7 +343,7 @@ async fn calls_of_one_function_cannot_fill_the_queue() {
     );
     let resume = async {
         sleep(Duration::from_secs(1)).await;
-        lanes.resume(FAST);
+        executors.resume(FAST);
     };
     let other = call("other").on("other").send(&nodes[0]);
     let (results, other, ()) = tokio::join!(biased; flood, other, resume);
@@ -354,11 +354,11 @@ async fn calls_of_one_function_cannot_fill_the_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn call_that_cannot_start_in_time_is_rejected_before_its_deadline() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     let resume = async {
         sleep(Duration::from_millis(800)).await;
-        lanes.resume(FAST);
+        executors.resume(FAST);
     };
     let mut request = call("counter");
     request.deadline = Instant::now() + Duration::from_secs(1);
@@ -369,21 +369,21 @@ async fn call_that_cannot_start_in_time_is_rejected_before_its_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_calls_are_applied_once_across_a_leader_change() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     let calls = (0..30).map(|client| {
         call("counter")
             .with_id(client)
             .send(&nodes[client as usize % 3])
     });
     let transfer = async {
-        until(|| lanes.jobs(FAST) > 0).await;
+        until(|| executors.jobs(FAST) > 0).await;
         let successor = nodes[1].status().node;
         nodes[0]
             .transfer_leader(Some(successor), deadline())
             .await
             .unwrap();
-        lanes.resume(FAST);
+        executors.resume(FAST);
     };
     let (results, ()) = tokio::join!(join_all(calls), transfer);
     assert_eq!(sorted(&results), (1..=30).collect::<Vec<_>>());
@@ -391,21 +391,21 @@ async fn waiting_calls_are_applied_once_across_a_leader_change() {
 
 #[tokio::test(start_paused = true)]
 async fn node_retries_a_call_in_doubt_only_if_an_evicted_session_would_be_noticed() {
-    let (_hosts, nodes, lanes) = setup().await;
-    lanes.pause(FAST);
+    let (_hosts, nodes, executors) = setup().await;
+    executors.pause(FAST);
     let mut keyed = call("counter").on("keyed").with_id(2);
-    keyed.id.as_mut().unwrap().born = LogIndex(u64::MAX);
+    keyed.id.as_mut().unwrap().start_index = LogIndex(u64::MAX);
     let calls = send_all(&nodes[2], [call("counter").with_id(1), keyed]);
     let transfer = async {
-        until(|| lanes.jobs(FAST) == 2).await;
+        until(|| executors.jobs(FAST) == 2).await;
         let successor = Some(nodes[1].status().node);
         nodes[0]
             .transfer_leader(successor, deadline())
             .await
             .unwrap();
         // The follower gives up on the old leader and retries with the new one.
-        until(|| lanes.jobs(FAST) > 2).await;
-        lanes.resume(FAST);
+        until(|| executors.jobs(FAST) > 2).await;
+        executors.resume(FAST);
     };
     let (results, ()) = tokio::join!(calls, transfer);
     assert_eq!(results, ["1", "outcome_unknown"]);

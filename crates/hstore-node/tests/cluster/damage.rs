@@ -90,7 +90,7 @@ impl Host {
                 self.restart(node).await;
             }
             let status = node.status();
-            if node.is_recovered() && status.standing.membership.is_voter(status.node) {
+            if node.is_recovered() && status.leader_state.membership.is_voter(status.node) {
                 let reads = (0..16).map(|key| is_readable(node, key, Consistency::Linearizable));
                 if !join_all(reads).await.contains(&false) {
                     return;

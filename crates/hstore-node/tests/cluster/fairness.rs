@@ -16,7 +16,7 @@ use hstore_core::version::ClusterVersion;
 use hstore_node::{ClientId, Consistency, Node};
 use tokio::time::sleep;
 
-use super::{Lanes, READS, cluster, deadline, until};
+use super::{PausableExecutors, READS, cluster, deadline, until};
 
 const KEYS: u64 = 3000;
 
@@ -41,27 +41,27 @@ fn txn(compare: Vec<Compare>, then: Vec<Operation>) -> Command {
 }
 
 pub(super) async fn submit(node: &Node, client: &str, command: Command) -> Outcome {
-    let submitting = node.submit(Proposal::new(Principal::Nobody, command), deadline());
+    let submitting = node.submit(Proposal::new(Principal::Anonymous, command), deadline());
     ClientId::new(client).scope(submitting).await.unwrap().1
 }
 
-async fn loaded_cluster() -> (Lanes, Vec<Node>) {
+async fn loaded_cluster() -> (PausableExecutors, Vec<Node>) {
     let (hosts, nodes) = cluster().await;
     until(|| nodes[0].cluster_version() == ClusterVersion::SUPPORTED).await;
     let puts = (0..KEYS).map(|key| Operation::Put(put(key, "v")));
     submit(&nodes[0], "loader", txn(Vec::new(), puts.collect())).await;
     sleep(Duration::from_secs(1)).await;
-    (hosts[0].network.lanes.clone(), nodes)
+    (hosts[0].network.executors.clone(), nodes)
 }
 
 #[tokio::test(start_paused = true)]
 async fn write_passes_the_backlog_of_another_client_on_any_node() {
     for (heavy_node, light_node) in [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2)] {
         let (hosts, nodes) = cluster().await;
-        let lanes = &hosts[0].network.lanes;
+        let executors = &hosts[0].network.executors;
         let light = || submit(&nodes[light_node], "light", Command::Put(put(0, "")));
         let first = light().await.revision;
-        lanes.pause("log");
+        executors.pause("log");
         let large = || Command::Put(put(1, vec![0; 100_000]));
         let backlog = join_all((0..30).map(|_| submit(&nodes[heavy_node], "heavy", large())));
         let late = async {
@@ -70,7 +70,7 @@ async fn write_passes_the_backlog_of_another_client_on_any_node() {
         };
         let resume = async {
             sleep(Duration::from_millis(20)).await;
-            lanes.resume("log");
+            executors.resume("log");
         };
         let (_outcomes, second, ()) = tokio::join!(backlog, late, resume);
         let ahead = second.0 - first.0 - 1;
@@ -83,7 +83,7 @@ async fn write_passes_the_backlog_of_another_client_on_any_node() {
 
 #[tokio::test(start_paused = true)]
 async fn comparison_of_many_keys_lets_writes_pass_and_sees_them() {
-    let (lanes, nodes) = loaded_cluster().await;
+    let (executors, nodes) = loaded_cluster().await;
     let compare = Compare {
         keys: KeyRange::all(),
         relation: Relation::Equal,
@@ -91,15 +91,15 @@ async fn comparison_of_many_keys_lets_writes_pass_and_sees_them() {
     };
     // Keys 500 and 2500 are before and after the position of the paused scan.
     for (key, value) in [(9, "v"), (500, "x"), (500, "v"), (2500, "x"), (2500, "v")] {
-        lanes.pause(READS);
+        executors.pause(READS);
         let comparing = submit(&nodes[1], "heavy", txn(vec![compare.clone()], Vec::new()));
         let writing = async {
-            until(|| lanes.jobs(READS) > 0).await;
+            until(|| executors.jobs(READS) > 0).await;
             if (key, value) != (500, "v") {
-                lanes.step(READS);
+                executors.step(READS);
             }
             submit(&nodes[0], "light", Command::Put(put(key, value))).await;
-            lanes.resume(READS);
+            executors.resume(READS);
         };
         let (outcome, ()) = tokio::join!(comparing, writing);
         let (succeeded, replies) = (value == "v", Vec::new());
@@ -113,23 +113,23 @@ async fn comparison_of_many_keys_lets_writes_pass_and_sees_them() {
 
 #[tokio::test(start_paused = true)]
 async fn large_ranges_of_a_transaction_are_read_later_at_its_revisions() {
-    let (lanes, nodes) = loaded_cluster().await;
+    let (executors, nodes) = loaded_cluster().await;
     let all = || Operation::Range(Range::new(KeyRange::all()));
     let command = txn(
         Vec::new(),
         vec![all(), Operation::Put(put(KEYS, "v")), all()],
     );
-    let proposal = Proposal::new(Principal::Nobody, command).with_request(Some(RequestId {
+    let proposal = Proposal::new(Principal::Anonymous, command).with_request(Some(RequestId {
         client: 1,
         sequence: 1,
-        answered_below: 0,
-        born: hstore_core::id::LogIndex(0),
+        acknowledged_below: 0,
+        start_index: hstore_core::id::LogIndex(0),
     }));
-    lanes.pause(READS);
+    executors.pause(READS);
     let writing = async {
-        until(|| lanes.jobs(READS) > 0).await;
+        until(|| executors.jobs(READS) > 0).await;
         submit(&nodes[0], "light", Command::Put(put(KEYS + 1, "v"))).await;
-        lanes.resume(READS);
+        executors.resume(READS);
     };
     let (result, ()) = tokio::join!(nodes[1].submit(proposal.clone(), deadline()), writing);
     let outcome = result.unwrap().1;
@@ -169,7 +169,7 @@ async fn reads_from_memory_take_turns() {
     let read = async |client| {
         let range = Range::new(KeyRange::prefix(&"00".into()));
         let read = nodes[0].range(
-            &Principal::Nobody,
+            &Principal::Anonymous,
             range,
             Consistency::Serializable,
             deadline(),

@@ -18,14 +18,14 @@ async fn apply_resumes_before_its_flush_ends_once_the_buffer_has_room() {
     let founder = Identity::bootstrap(CLUSTER, "test".to_owned(), Incarnation(1));
     let host = Host::new(&Arc::default(), "a", &founder);
     let node = host
-        .start_with("a", |it| it.recent_bytes_max = BUFFER_BYTES)
+        .start_with("a", |it| it.write_buffer_bytes_max = BUFFER_BYTES)
         .await;
     let write = |bytes| submit(&node, "writer", Command::Put(put(0, vec![0; bytes])));
-    let lanes = &host.network.lanes;
-    lanes.pause("flush");
+    let executors = &host.network.executors;
+    executors.pause("flush");
     write(BUFFER_BYTES / 2).await;
-    until(|| lanes.jobs("flush") > 0).await;
-    let background = lanes.paused.lock().unwrap().insert("flush", Vec::new());
+    until(|| executors.jobs("flush") > 0).await;
+    let background = executors.paused.lock().unwrap().insert("flush", Vec::new());
 
     write(BUFFER_BYTES).await;
     let (mut waiting, limit) = (Box::pin(write(1)), Duration::from_millis(200));

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{CLUSTER, Host, cluster, deadline, until};
 
 async fn reserve(node: &Node, address: &str, learner: bool) -> Result<NodeId, ErrorCode> {
-    let reserving = node.reserve_member(&Principal::Nobody, address.into(), learner, deadline());
+    let reserving = node.reserve_member(&Principal::Anonymous, address.into(), learner, deadline());
     reserving.await.map_err(|error| error.code())
 }
 
@@ -46,7 +46,7 @@ async fn reservation_lasts_until_the_node_is_a_member() {
     }
     assert_eq!(
         join(&hosts[0], &nodes[1], &identity).await,
-        Ok(JoinProgress::Waits)
+        Ok(JoinProgress::AwaitingPromotion)
     );
     assert!(nodes[0].notices().expected.is_empty());
     assert!(nodes[0].roster().membership.members.contains_key(&id));
@@ -66,7 +66,10 @@ async fn member_that_is_removed_while_joining_stays_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn directory_that_is_lost_while_joining_passes_on_its_role_but_not_its_id() {
-    for (learner, role) in [(true, JoinProgress::Waits), (false, JoinProgress::Voter)] {
+    for (learner, role) in [
+        (true, JoinProgress::AwaitingPromotion),
+        (false, JoinProgress::Voter),
+    ] {
         let (hosts, nodes) = cluster().await;
         reserve(&nodes[0], "d", learner).await.unwrap();
         let (lost, new) = (allocate(&nodes[0], 4).await, allocate(&nodes[0], 5).await);
@@ -137,13 +140,13 @@ async fn all_members_get_their_urls_before_any_moves_and_cannot_undo_that() {
 #[tokio::test(start_paused = true)]
 async fn removal_of_one_voter_is_joint_until_it_commits() {
     let (hosts, nodes) = cluster().await;
-    let membership = || nodes[0].status().standing.membership;
+    let membership = || nodes[0].status().leader_state.membership;
     let (before, removed) = (membership(), nodes[2].status().node);
-    hosts[0].network.lanes.pause("log");
+    hosts[0].network.executors.pause("log");
     let (result, ()) = tokio::join!(nodes[0].remove_member(removed, deadline()), async {
         until(|| membership() != before).await;
         assert!(membership().is_joint());
-        hosts[0].network.lanes.resume("log");
+        hosts[0].network.executors.resume("log");
     });
     result.unwrap();
     until(|| !membership().members.contains_key(&removed)).await;

@@ -169,7 +169,7 @@ pub(super) async fn hash(node: &Node) -> u32 {
 }
 
 pub(super) fn voters(node: &Node) -> Vec<NodeId> {
-    let membership = node.status().standing.membership;
+    let membership = node.status().leader_state.membership;
     membership.voters.iter().flatten().copied().collect()
 }
 
@@ -185,7 +185,7 @@ pub(super) fn configure(nodes: &[Node], edit: impl FnOnce(&mut RepairConfig)) {
 async fn single_node_repairs_each_kind_of_file_and_survives_a_power_loss() {
     let (mut hosts, mut nodes) = filled(1).await;
     let (host, node) = (&mut hosts[0], &mut nodes[0]);
-    let term = node.status().standing.term;
+    let term = node.status().leader_state.term;
     host.damage("wal");
     host.damage("snapshots");
     assert!(host.disk.flip(&Path::new(DATA).join("identity"), 5, 1));
@@ -214,7 +214,7 @@ async fn single_node_repairs_each_kind_of_file_and_survives_a_power_loss() {
     host.engine.crash_machine();
     host.restart(node).await;
     assert_eq!(hash(node).await, expected);
-    assert!(node.status().standing.term > term);
+    assert!(node.status().leader_state.term > term);
     assert_eq!(summary(&host.scrub(node).await.1), "");
 }
 
@@ -412,7 +412,7 @@ async fn mismatch_stays_reported_while_hashes_cannot_be_compared() {
 async fn hashing_gives_way_to_a_compaction_near_the_quota() {
     let (hosts, mut nodes) = filled(2).await;
     put(&nodes[0], 16, 700_000).await;
-    hosts[0].network.lanes.pause("compact");
+    hosts[0].network.executors.pause("compact");
     let revision = nodes[0].status().store.revision;
     propose(&nodes[0], Command::Compact(Compact { revision })).await;
     for (quota, skipped) in [(2 << 20, 0), (1 << 20, 1)] {
@@ -589,7 +589,7 @@ async fn learner_replaces_a_dead_voter_only_if_configured_and_ready() {
     hosts[3].restart(&mut nodes[3]).await;
     until(|| voters(&nodes[0]) == [a, b, d]).await;
     sleep(DEAD_AFTER).await;
-    assert_eq!(nodes[0].status().standing.membership.members.len(), 3);
+    assert_eq!(nodes[0].status().leader_state.membership.members.len(), 3);
     nodes[1].abort();
     put(&nodes[0], 0, 1).await;
 }

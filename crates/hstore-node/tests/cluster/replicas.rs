@@ -68,7 +68,7 @@ async fn replica_that_is_catching_up_refuses_clients() {
         .store(3, Ordering::Relaxed);
     let replica = host.start_with("d", as_replica).await;
     until(|| replica.check_lag().is_err()).await;
-    assert!(replica.status().standing.quorum);
+    assert!(replica.status().leader_state.quorum);
     until(|| replica.check_lag().is_ok()).await;
     assert_eq!(
         replica.status().store.revision,

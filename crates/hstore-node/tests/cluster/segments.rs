@@ -79,13 +79,13 @@ async fn scrub_repairs_a_segment_without_a_restart() {
 async fn damaged_value_fails_only_its_reads_until_it_is_repaired() {
     let (hosts, nodes) = with_damaged_follower().await;
     let (node, consistency) = (&nodes[2], Consistency::Linearizable);
-    hosts[2].network.lanes.pause("compact");
+    hosts[2].network.executors.pause("compact");
     let range = Range::new(KeyRange::One("0".into()));
     let read = node.range(&Principal::Node, range, consistency, deadline());
     assert!(read.await.unwrap_err().code().is_retryable());
     assert!(is_readable(node, 10, consistency).await);
     put(node, 20, 1).await;
-    hosts[2].network.lanes.resume("compact");
+    hosts[2].network.executors.resume("compact");
     until(|| node.scrub_status().repairs == 1).await;
     assert!(is_readable(node, 0, consistency).await);
     assert_eq!(summary(&node.scrub_status()), "store");
@@ -94,7 +94,7 @@ async fn damaged_value_fails_only_its_reads_until_it_is_repaired() {
 #[tokio::test(start_paused = true)]
 async fn watch_of_a_damaged_value_waits_without_holding_up_others() {
     let (hosts, nodes) = with_damaged_follower().await;
-    hosts[2].network.lanes.pause("compact");
+    hosts[2].network.executors.pause("compact");
     let mut stream = nodes[2].watch().unwrap();
     for key in ["0", "10"] {
         stream.create(WatchRequest {
@@ -109,7 +109,7 @@ async fn watch_of_a_damaged_value_waits_without_holding_up_others() {
         }
     };
     assert_eq!(next_key().await, "10");
-    hosts[2].network.lanes.resume("compact");
+    hosts[2].network.executors.resume("compact");
     assert_eq!(next_key().await, "0");
 }
 

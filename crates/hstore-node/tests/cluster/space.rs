@@ -253,7 +253,7 @@ async fn full_member_catches_up_once_deletes_make_the_data_fit() {
 async fn transfer_into_the_reserve_does_not_make_a_member_short() {
     let (hosts, mut nodes) = with_outdated_member(10 * SEGMENT_BYTES).await;
     // The old segments stay for a while.
-    hosts[2].network.lanes.pause("compact");
+    hosts[2].network.executors.pause("compact");
     hosts[2].restart(&mut nodes[2]).await;
     until(|| nodes[2].snapshot_progress() > 2_000_000).await;
     sleep(Duration::from_secs(2)).await;
@@ -272,14 +272,14 @@ async fn defragmentation_reports_its_result() {
     host.disk.set_capacity(None);
     node.defragment_and_wait(deadline()).await.unwrap();
     let store = node.status().store;
-    assert!(store.room_bytes < 1_700_000);
+    assert!(store.logical_bytes < 1_700_000);
 }
 
 #[tokio::test(start_paused = true)]
 async fn spare_with_room_replaces_a_dead_voter_before_an_older_one_without() {
     let (hosts, nodes) = with_small_disk(5, 1000).await;
     let (leader, [short, roomy]) = (&nodes[0], [3, 4].map(|n| nodes[n].status().node));
-    let is_voter = |node| leader.status().standing.membership.is_voter(node);
+    let is_voter = |node| leader.status().leader_state.membership.is_voter(node);
     for node in [short, roomy] {
         let changes = vec![SettingChange::set(
             Some(node),

@@ -205,11 +205,11 @@ async fn concurrent_transfers_are_acknowledged_only_once_installed() {
         revision()
     };
     let old = revision();
-    network.lanes.pause("snapshot");
+    network.executors.pause("snapshot");
     let stepping = async {
         for _ in 0..100 + frames.len() {
             sleep(Duration::from_millis(10)).await;
-            network.lanes.step("snapshot");
+            network.executors.step("snapshot");
         }
     };
     let (first, second, ()) =
@@ -230,7 +230,7 @@ async fn redundant_snapshot_is_acknowledged_only_once_the_log_is_synced() {
     let _joined = join(network, &nodes[0], 3).await;
     let (mut hello, announcement) = network.transfer_frames.lock().unwrap()[0].clone();
     let node = hosts[2].start("c").await;
-    network.lanes.pause("log");
+    network.executors.pause("log");
     until(|| node.status().store.revision == nodes[0].status().store.revision).await;
     hello.to = node.status().node;
     let (mut near, far) = Duplex::pair();
@@ -238,6 +238,6 @@ async fn redundant_snapshot_is_acknowledged_only_once_the_log_is_synced() {
     near.tx.send(announcement).await.unwrap();
     let mut end = Box::pin(async { while near.rx.recv().await.is_some() {} });
     assert!(timeout(Duration::from_secs(1), &mut end).await.is_err());
-    network.lanes.resume("log");
+    network.executors.resume("log");
     timeout(Duration::from_secs(1), end).await.unwrap();
 }

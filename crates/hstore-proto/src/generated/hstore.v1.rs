@@ -1010,12 +1010,12 @@ pub struct MemberStatus {
     #[prost(uint64, tag = "14")]
     pub state_hash: u64,
     #[prost(message, optional, tag = "15")]
-    pub vitals: ::core::option::Option<Vitals>,
+    pub stats: ::core::option::Option<NodeStats>,
     #[prost(uint64, tag = "16")]
     pub settings_version: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Vitals {
+pub struct NodeStats {
     #[prost(uint64, tag = "1")]
     pub window_ms: u64,
     #[prost(message, optional, tag = "2")]
@@ -1085,11 +1085,11 @@ pub struct Vitals {
     #[prost(uint32, tag = "34")]
     pub pid: u32,
     #[prost(string, tag = "35")]
-    pub data_folder: ::prost::alloc::string::String,
+    pub data_dir: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "36")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "37")]
-    pub room_bytes: u64,
+    pub logical_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Timing {
@@ -1136,7 +1136,7 @@ pub struct DescribeRequest {
     #[prost(bool, tag = "1")]
     pub watch: bool,
     #[prost(bool, tag = "2")]
-    pub vitals: bool,
+    pub with_stats: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterDescription {
@@ -1209,7 +1209,7 @@ pub mod add_member_progress {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Voter {}
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Waits {}
+    pub struct AwaitingPromotion {}
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Step {
         #[prost(message, tag = "1")]
@@ -1219,7 +1219,7 @@ pub mod add_member_progress {
         #[prost(message, tag = "3")]
         Voter(Voter),
         #[prost(message, tag = "4")]
-        Waits(Waits),
+        AwaitingPromotion(AwaitingPromotion),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6135,7 +6135,7 @@ pub struct NodeStatusResponse {
     #[prost(message, optional, tag = "11")]
     pub process: ::core::option::Option<ProcessStatus>,
     #[prost(message, optional, tag = "12")]
-    pub vitals: ::core::option::Option<Vitals>,
+    pub stats: ::core::option::Option<NodeStats>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogStatus {
@@ -6165,7 +6165,7 @@ pub struct StoreStatus {
     #[prost(uint64, tag = "4")]
     pub records: u64,
     #[prost(uint64, tag = "5")]
-    pub recent_bytes: u64,
+    pub write_buffer_bytes: u64,
     #[prost(uint64, tag = "6")]
     pub cache_bytes: u64,
     #[prost(uint64, tag = "7")]
@@ -6192,7 +6192,7 @@ pub struct ProcessStatus {
     #[prost(uint64, tag = "4")]
     pub resident_bytes: u64,
     #[prost(string, tag = "5")]
-    pub data_folder: ::prost::alloc::string::String,
+    pub data_dir: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StopRequest {

@@ -38,7 +38,7 @@ fn status_without_code_is_attributed_to_transport() {
     for (status, code) in table {
         let read = read(&status);
         assert_eq!(read.code, code, "{status:?}");
-        assert_eq!(read.origin, Origin::Way);
+        assert_eq!(read.origin, Origin::Transport);
         assert_eq!(read.detail, advice(code));
     }
 }
@@ -61,7 +61,7 @@ fn unknown_code_falls_back_to_closest_match() {
         .metadata_mut()
         .insert(metadata::CODE, MetadataValue::from_static("brand_new"));
     assert_eq!(read(&status).code, ErrorCode::Unreachable);
-    assert_eq!(read(&status).origin, Origin::Way);
+    assert_eq!(read(&status).origin, Origin::Transport);
 }
 
 #[test]

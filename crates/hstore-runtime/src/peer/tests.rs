@@ -207,7 +207,7 @@ async fn connection_refused_is_distinguished_from_unreachable() {
     assert!(world.server.await.unwrap_err().is_cancelled());
     let error = connect(&world.address, NodeId(7)).await.unwrap_err();
     assert!(
-        matches!(error, TransportError::NobodyListens { .. }),
+        matches!(error, TransportError::ConnectionRefused { .. }),
         "{error}"
     );
     let error = connect("not an address", NodeId(7)).await;

@@ -198,7 +198,7 @@ fn is_transfer(class: Class) -> bool {
 fn connect_error(error: &io::Error) -> TransportError {
     let reason = describe(error);
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => TransportError::NobodyListens { reason },
+        io::ErrorKind::ConnectionRefused => TransportError::ConnectionRefused { reason },
         _other => TransportError::Unreachable { reason },
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct DemoNode {
     pub(crate) flags: Flags,
 }
 
-/// Arguments of `demo-warden`.
+/// Arguments of `demo-reaper`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DemoReaper {
     /// The demo's temporary directory.

@@ -181,7 +181,7 @@ pub(crate) enum CliCommand {
     /// Clean up after a demo.
     #[command(hide = true)]
     #[cfg(feature = "demo")]
-    #[command(name = "demo-warden")]
+    #[command(name = "demo-reaper")]
     DemoReaper(demo::DemoReaper),
     /// View or change cluster settings, or validate and print startup settings.
     #[command(after_help = config::after_help())]

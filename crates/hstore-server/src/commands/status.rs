@@ -219,7 +219,7 @@ fn lines(node: &NodeStatusResponse) -> Vec<(&'static str, String)> {
         ("term", format!("{}, leader: {leader}", node.term)),
         ("client", member.client_address),
         ("peers", member.peer_address),
-        ("data", process.data_folder),
+        ("data", process.data_dir),
         (
             "process",
             format!(
@@ -255,7 +255,7 @@ fn lines(node: &NodeStatusResponse) -> Vec<(&'static str, String)> {
                 "cache {} of {}, hit rate {rate}; recent records {}",
                 bytes(store.cache_bytes),
                 bytes(store.cache_capacity_bytes),
-                bytes(store.recent_bytes),
+                bytes(store.write_buffer_bytes),
             ),
         ),
         (
@@ -296,7 +296,7 @@ fn as_json(node: &NodeStatusResponse) -> Value {
         "problems": node.problems,
         "client_address": member.client_address,
         "peer_address": member.peer_address,
-        "data": process.data_folder,
+        "data": process.data_dir,
         "process": {
             "pid": process.pid,
             "version": process.version,
@@ -316,7 +316,7 @@ fn as_json(node: &NodeStatusResponse) -> Value {
             "compacted_revision": store.compacted_revision,
             "keys": store.keys,
             "records": store.records,
-            "recent_bytes": store.recent_bytes,
+            "recent_bytes": store.write_buffer_bytes,
             "engine_bytes": store.engine_bytes,
             "blocks": store.blocks,
             "state_hash": format!("{:016x}", store.state_hash),

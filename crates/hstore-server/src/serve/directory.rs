@@ -55,7 +55,7 @@ impl Directory {
         );
         Ok(match read_identity(data)? {
             _ if has_etcd && has_kept => Directory::Mixed,
-            Some(identity) if identity.stage != Stage::Drawn => {
+            Some(identity) if identity.stage != Stage::Unassigned => {
                 let has_run =
                     StartRecord::read(data)?.is_none_or(|it| !it.client_address.is_empty());
                 match record {

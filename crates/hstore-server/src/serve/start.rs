@@ -163,10 +163,10 @@ pub(super) async fn start(
         node: node.clone(),
         limits: settings.limits_within(memory_bytes(options, &settings)),
         lifecycle: Arc::new(control),
-        data_folder: data.display().to_string(),
+        data_dir: data.display().to_string(),
         settings: start_settings(&plan.layer, options, &settings),
         allowed_hosts: settings.allowed_hosts.clone(),
-        examiner: HostProbe::new(
+        host_probe: HostProbe::new(
             Arc::clone(&options.disk),
             Arc::clone(&threads) as Arc<dyn hstore_node::Executors>,
             data.clone(),
@@ -493,7 +493,7 @@ fn node_options(config: NodeConfig, settings: &Settings, memory_bytes: Option<u6
     config.keep_history = settings.keep_history;
     config.has_default_retention = settings.has_default_retention;
     config.watch_progress_interval = settings.watch_progress_interval;
-    config.follows_requests = settings.otlp_endpoint.is_some();
+    config.is_tracing = settings.otlp_endpoint.is_some();
     config
 }
 

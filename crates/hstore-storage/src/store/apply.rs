@@ -45,7 +45,7 @@ impl Store {
         id: LogId,
         item: ApplyItem,
     ) -> Result<Vec<Outcome>, StoreFault> {
-        if self.tombstone_bytes_max(&item) <= self.setup.limits.recent_bytes_max as u64 {
+        if self.tombstone_bytes_max(&item) <= self.setup.limits.write_buffer_bytes_max as u64 {
             return self.apply(id, item);
         }
         // The lock is held until the flush, so that no saved state lists part of the entry's blocks.

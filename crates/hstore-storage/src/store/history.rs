@@ -60,7 +60,7 @@ pub struct HistoryChunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HistoryRead {
     /// The next chunk of history.
-    Stretch(HistoryChunk),
+    Chunk(HistoryChunk),
     /// The start revision is compacted. Contains the oldest available revision.
     Compacted(Revision),
 }
@@ -387,7 +387,7 @@ impl Store {
                 && latest.engine == initial.engine
             {
                 let next = chunk.next.max(from);
-                return Ok(HistoryRead::Stretch(HistoryChunk { next, ..chunk }));
+                return Ok(HistoryRead::Chunk(HistoryChunk { next, ..chunk }));
             }
         }
         Err(missing_record(from))

@@ -386,7 +386,7 @@ impl Store {
 
     /// Returns whether the caller must flush before applying more entries.
     pub fn needs_flush(&self) -> bool {
-        self.read().write_buffer.bytes() >= self.setup.limits.recent_bytes_max
+        self.read().write_buffer.bytes() >= self.setup.limits.write_buffer_bytes_max
     }
 
     /// Returns the current statistics.
@@ -401,7 +401,7 @@ impl Store {
                 keys: shared.index.live_keys(),
                 records: shared.index.records(),
                 recent_records: shared.write_buffer.len() as u64,
-                recent_bytes: shared.write_buffer.bytes() as u64,
+                write_buffer_bytes: shared.write_buffer.bytes() as u64,
                 blocks: shared.directory.total.blocks,
                 block_records: shared.directory.total.records,
                 block_bytes: shared.directory.total.bytes,

@@ -83,7 +83,7 @@ pub enum Attempt {
     /// The range has too many keys. Retry on a thread that may block.
     TakesLong,
     /// The response budget is exhausted.
-    NoRoom,
+    OverBudget,
 }
 
 /// The reason a key history read was rejected.
@@ -92,7 +92,7 @@ pub enum HistoryRefusal {
     /// The principal lacks read permission for the key.
     Denied(AuthRefusal),
     /// The response budget is exhausted.
-    NoRoom,
+    OverBudget,
 }
 
 impl Store {
@@ -124,7 +124,7 @@ impl Store {
     pub fn try_range(&self, range: &Range) -> Result<Option<ReadOutcome>, StoreFault> {
         match self.try_range_within(&Principal::Node, range, &Unbounded)? {
             Attempt::Read(outcome) => Ok(Some(outcome)),
-            Attempt::NeedsDisk | Attempt::TakesLong | Attempt::NoRoom => Ok(None),
+            Attempt::NeedsDisk | Attempt::TakesLong | Attempt::OverBudget => Ok(None),
         }
     }
 
@@ -145,7 +145,7 @@ impl Store {
         match fault {
             ReadFault::NeedsDisk | ReadFault::Removed => Ok(Attempt::NeedsDisk),
             ReadFault::TooManyKeys => Ok(Attempt::TakesLong),
-            ReadFault::OverBudget => Ok(Attempt::NoRoom),
+            ReadFault::OverBudget => Ok(Attempt::OverBudget),
             ReadFault::Store(fault) => Err(fault),
         }
     }
@@ -287,7 +287,7 @@ impl Store {
             };
             match self.load_values(&key, metas, budget) {
                 Ok(records) => return Ok(Ok((initial.revision, records))),
-                Err(ReadFault::OverBudget) => return Ok(Err(HistoryRefusal::NoRoom)),
+                Err(ReadFault::OverBudget) => return Ok(Err(HistoryRefusal::OverBudget)),
                 Err(ReadFault::Store(fault)) => return Err(fault),
                 Err(ReadFault::Removed | ReadFault::NeedsDisk | ReadFault::TooManyKeys) => {}
             }

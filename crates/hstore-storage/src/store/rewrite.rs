@@ -33,7 +33,7 @@ impl Store {
     fn replace_engine(&self, is_wanted: &dyn Fn() -> bool) -> Result<bool, StoreFault> {
         let old = self.active_engine()?;
         let (number, engine) = self.setup.engines.create()?;
-        let buffer_bytes_max = self.setup.limits.recent_bytes_max / 2;
+        let buffer_bytes_max = self.setup.limits.write_buffer_bytes_max / 2;
         let may_continue = || is_wanted() && self.read().write_buffer.bytes() < buffer_bytes_max;
         if !copy(old.engine.as_ref(), engine.as_ref(), &may_continue)? {
             return Ok(false);

@@ -27,7 +27,7 @@ pub struct StoreLimits {
     pub cache_bytes: u64,
     /// Write buffer size at which [`super::Store::needs_flush`] returns true. The caller must then
     /// flush before applying more entries.
-    pub recent_bytes_max: usize,
+    pub write_buffer_bytes_max: usize,
     /// Target block size before compression. Defaults to 16 KiB.
     pub block_bytes: usize,
     /// The size at which a segment is sealed.
@@ -52,7 +52,7 @@ impl Default for StoreLimits {
     fn default() -> StoreLimits {
         StoreLimits {
             cache_bytes: 64 * 1024 * 1024,
-            recent_bytes_max: 16 * 1024 * 1024,
+            write_buffer_bytes_max: 16 * 1024 * 1024,
             block_bytes: BLOCK_BYTES,
             segment_bytes: SEGMENT_BYTES,
             index_bytes_max: usize::MAX,
@@ -171,7 +171,7 @@ pub struct StoreStats {
     /// Number of records in the write buffer.
     pub recent_records: u64,
     /// Size of the write buffer.
-    pub recent_bytes: u64,
+    pub write_buffer_bytes: u64,
     /// Value reads served from the write buffer.
     pub recent_hits: u64,
     /// Value reads served from the cache.
@@ -196,6 +196,6 @@ impl StoreStats {
     /// Returns the logical store size: the blocks plus the write buffer. It drops as soon as
     /// compaction reclaims space, even if the engine's files do not shrink.
     pub fn used_bytes(&self) -> u64 {
-        self.block_bytes + self.recent_bytes
+        self.block_bytes + self.write_buffer_bytes
     }
 }

@@ -104,7 +104,7 @@ impl TracedCall {
 /// Builds the leader's spans for a forwarded write. Returns none if the trace token has an unknown
 /// format or the write was never queued.
 pub(super) fn leader_spans(remote: &RemoteTrace) -> Vec<Span> {
-    let token = remote.word.split_first_chunk::<16>();
+    let token = remote.context.split_first_chunk::<16>();
     let Some((trace, parent)) = token.filter(|(_, parent)| parent.len() == 8) else {
         return Vec::new();
     };

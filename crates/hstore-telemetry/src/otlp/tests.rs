@@ -24,7 +24,7 @@ async fn leader_span_is_child_of_forward_span() {
     let traced = tracer.begin("/etcdserverpb.KV/Put", &headers).unwrap();
     let now = tokio::time::Instant::now();
     let mut remote = RemoteTrace {
-        word: traced.token(),
+        context: traced.token(),
         moments: TraceTimestamps {
             queued: Some(now),
             handed_on: Some(now),
@@ -45,7 +45,7 @@ async fn leader_span_is_child_of_forward_span() {
         2
     );
     for token in [&b""[..], b"short", &[1; 23], &[1; 25]] {
-        remote.word = token.to_vec().into();
+        remote.context = token.to_vec().into();
         assert_eq!(
             call::leader_spans(&remote),
             [],

@@ -62,7 +62,7 @@ impl AuthAdmin {
     fn pending_changes(&self, worker: &Worker) -> usize {
         let (now, history) = (worker.recorder.now(), self.connector.auth_history());
         let is_pending = |change: &&Change| {
-            change.learned.is_none() && change.told.0 + IN_FLIGHT_NANOS_MAX > now.0
+            change.learned.is_none() && change.returned.0 + IN_FLIGHT_NANOS_MAX > now.0
         };
         history.changes.iter().filter(is_pending).count()
     }

@@ -76,16 +76,16 @@ impl RestrictedUser {
         };
         self.connector.auth_history().requests.push(Request {
             token: None,
-            wish: action,
-            asked: sent_at,
-            told: received_at,
+            request: action,
+            invoked: sent_at,
+            returned: received_at,
             learned: outcome,
         });
         let token = Token {
             user: self.name.into(),
             password: PasswordHash::new(&password),
-            asked: sent_at,
-            told: received_at,
+            invoked: sent_at,
+            returned: received_at,
         };
         Some((token, result.ok()?))
     }
@@ -120,9 +120,9 @@ impl RestrictedUser {
         let result = node.record(&self.worker.recorder, &call).await.map(drop);
         self.connector.auth_history().requests.push(Request {
             token: Some(token.clone()),
-            wish: action,
-            asked: sent_at,
-            told: self.worker.recorder.now(),
+            request: action,
+            invoked: sent_at,
+            returned: self.worker.recorder.now(),
             learned: known_outcome(result),
         });
         result

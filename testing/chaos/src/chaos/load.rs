@@ -158,7 +158,7 @@ impl Load<'_> {
     pub(super) fn finish(&self, log: Vec<LogEntry>) -> History {
         self.recorder.log(log);
         let mut history = self.recorder.finish();
-        history.lingers = Some(IN_FLIGHT_NANOS_MAX);
+        history.max_delay = Some(IN_FLIGHT_NANOS_MAX);
         history.locks.push(Lock {
             line: concurrency::queue_range(lock::NAME),
             protects: Some(lock::FENCED_KEY.into()),

@@ -51,7 +51,7 @@ impl Connector {
             auth_enabled,
             passwords: Arc::default(),
             history: Arc::new(Mutex::new(AuthHistory {
-                lingers: Some(IN_FLIGHT_NANOS_MAX),
+                max_delay: Some(IN_FLIGHT_NANOS_MAX),
                 ..AuthHistory::default()
             })),
         }
@@ -108,8 +108,8 @@ impl Connector {
         let result = send_auth(client, command).await;
         let outcome = known_outcome(result.map_err(|error| error.code()));
         self.auth_history().changes.push(Change {
-            asked: sent_at,
-            told: recorder.now(),
+            invoked: sent_at,
+            returned: recorder.now(),
             command: command.clone(),
             learned: outcome,
         });

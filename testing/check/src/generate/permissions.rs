@@ -52,7 +52,7 @@ pub(super) fn good(seed: u64, changes: u64) -> AuthHistory {
             Some(client) => run.request(&timing, client, &mut rng),
         }
     }
-    run.history.changes.sort_by_key(|change| change.asked);
+    run.history.changes.sort_by_key(|change| change.invoked);
     run.history
 }
 
@@ -135,8 +135,8 @@ impl AuthRun {
     fn change(&mut self, timing: &Timing, command: AuthCommand) {
         let result = timing.applied.map(|_| self.users.change(&command));
         self.history.changes.push(Change {
-            asked: Moment(timing.invoked),
-            told: Moment(timing.returned),
+            invoked: Moment(timing.invoked),
+            returned: Moment(timing.returned),
             command,
             learned: result.filter(|_| !timing.lost),
         });
@@ -158,8 +158,8 @@ impl AuthRun {
                 let token = Token {
                     user: Arc::clone(&user),
                     password: password.clone(),
-                    asked: invoked,
-                    told: returned,
+                    invoked: invoked,
+                    returned: returned,
                 };
                 self.tokens[client] = Some((token, self.users.status().1));
             }
@@ -191,9 +191,9 @@ impl AuthRun {
         };
         self.history.requests.push(Request {
             token: sent_token,
-            wish: action,
-            asked: invoked,
-            told: returned,
+            request: action,
+            invoked: invoked,
+            returned: returned,
             learned: outcome,
         });
     }
@@ -237,15 +237,15 @@ violations! {
     /// An auth violation that can be injected.
     PlantedRight:
     /// A write succeeds after its permission was revoked.
-    DoneAfterRevoke, Trespass;
+    DoneAfterRevoke, Unauthorized;
     /// A write succeeds after the user's role was revoked.
-    DoneWithoutRole, Trespass;
+    DoneWithoutRole, Unauthorized;
     /// A write succeeds without ever having been permitted.
-    DoneUngranted, Trespass;
+    DoneUngranted, Unauthorized;
     /// A read succeeds with write-only permission.
-    ToldUngranted, Trespass;
+    ToldUngranted, Unauthorized;
     /// A write succeeds without a token.
-    DoneForNobody, Trespass;
+    DoneForNobody, Unauthorized;
     /// A permitted write is denied.
     DeniedAfterGrant, LockedOut;
     /// A valid token is rejected.
@@ -270,7 +270,7 @@ impl PlantedRight {
     /// Appends the violation to the history.
     pub(super) fn inject(self, history: &mut AuthHistory) {
         use PlantedRight as P;
-        let last = |changes: &[Change]| changes.iter().map(|change| change.told.0).max();
+        let last = |changes: &[Change]| changes.iter().map(|change| change.returned.0).max();
         let mut injector = Injector {
             now: last(&history.changes).unwrap_or_default() + 10_000,
             history,
@@ -362,8 +362,8 @@ impl Injector<'_> {
     fn change(&mut self, command: AuthCommand, result: AuthResult) {
         let (invoked, returned) = self.next_interval();
         self.history.changes.push(Change {
-            asked: invoked,
-            told: returned,
+            invoked: invoked,
+            returned: returned,
             command,
             learned: Some(result),
         });
@@ -373,9 +373,9 @@ impl Injector<'_> {
         let (invoked, returned) = self.next_interval();
         self.history.requests.push(Request {
             token: token.cloned(),
-            wish: action,
-            asked: invoked,
-            told: returned,
+            request: action,
+            invoked: invoked,
+            returned: returned,
             learned: Some(result),
         });
     }
@@ -391,8 +391,8 @@ impl Injector<'_> {
         Token {
             user,
             password,
-            asked: Moment(self.now),
-            told: Moment(self.now + 5),
+            invoked: Moment(self.now),
+            returned: Moment(self.now + 5),
         }
     }
 }

@@ -96,57 +96,61 @@ impl PlantedWatch {
         log: &EventLog,
         written: Option<(Revision, Moment)>,
     ) -> Option<Watch> {
-        let options = &mut watch.wish;
+        let options = &mut watch.request;
         let stream = watch.streams.first_mut()?;
-        let middle = stream.told.len() / 2;
-        if stream.told.len() < 8 {
+        let middle = stream.messages.len() / 2;
+        if stream.messages.len() < 8 {
             return None;
         }
-        let last = stream.told.len() - 1;
+        let last = stream.messages.len() - 1;
         match self {
             PlantedWatch::BeforeStart => stream.start = stream.start.next(),
             PlantedWatch::BeforeNow => stream.start = Revision(0),
             PlantedWatch::BehindProgress => {
-                let notice = progress(&stream.told[middle]);
-                stream.told.insert(middle, notice);
+                let notice = progress(&stream.messages[middle]);
+                stream.messages.insert(middle, notice);
             }
             PlantedWatch::ProgressGoesBack => {
-                let notice = progress(&stream.told[middle - 1]);
+                let notice = progress(&stream.messages[middle - 1]);
                 stream
-                    .told
-                    .insert(middle + 1, with_time(notice, stream.told[middle].at()));
+                    .messages
+                    .insert(middle + 1, with_time(notice, stream.messages[middle].at()));
             }
             PlantedWatch::EarlyNotice => {
-                stream.told.truncate(FIRST_EVENTS);
-                let (at, revision) = (stream.told[0].at(), log.last);
-                stream.told.push(WatchMessage::Progress { at, revision });
+                stream.messages.truncate(FIRST_EVENTS);
+                let (at, revision) = (stream.messages[0].at(), log.last);
+                stream
+                    .messages
+                    .push(WatchMessage::Progress { at, revision });
                 stream.start = Revision(log.last.0 + 2);
             }
-            PlantedWatch::EndedUnasked => stream.told.push(canceled(stream, Revision(0))),
+            PlantedWatch::EndedUnasked => stream.messages.push(canceled(stream, Revision(0))),
             PlantedWatch::EndedForNothing => {
-                stream.told.truncate(middle);
-                stream.told.push(canceled(stream, Revision(log.last.0 + 5)));
+                stream.messages.truncate(middle);
+                stream
+                    .messages
+                    .push(canceled(stream, Revision(log.last.0 + 5)));
             }
             PlantedWatch::EndedNeedlessly => {
                 let compacted = Some(log.compacted).filter(|at| *at > Revision(1))?;
-                stream.told.push(canceled(stream, compacted));
+                stream.messages.push(canceled(stream, compacted));
             }
             PlantedWatch::Foreseen => {
                 let (revision, invoked) = written?;
                 let early = Moment(invoked.0.checked_sub(1)?);
-                stream.asked = early;
-                for message in &mut stream.told {
+                stream.invoked = early;
+                for message in &mut stream.messages {
                     *message = with_time(message.clone(), early);
                     if message.revision() == revision && !message.events().is_empty() {
                         break;
                     }
                 }
             }
-            PlantedWatch::Missed => drop(stream.told.remove(middle)),
-            PlantedWatch::MissedAtStart => drop(stream.told.remove(FIRST_EVENTS)),
-            PlantedWatch::MissedBeforeProgress => drop(stream.told.remove(last - 1)),
+            PlantedWatch::Missed => drop(stream.messages.remove(middle)),
+            PlantedWatch::MissedAtStart => drop(stream.messages.remove(FIRST_EVENTS)),
+            PlantedWatch::MissedBeforeProgress => drop(stream.messages.remove(last - 1)),
             PlantedWatch::MissedBetweenStreams => {
-                let rest = stream.told.split_off(middle);
+                let rest = stream.messages.split_off(middle);
                 let lost = rest.first()?;
                 let opened_at = lost.at();
                 let created = WatchMessage::Created {
@@ -155,10 +159,10 @@ impl PlantedWatch {
                 };
                 let messages = [created].into_iter().chain(rest[1..].iter().cloned());
                 let next = Stream {
-                    asked: opened_at,
+                    invoked: opened_at,
                     start: lost.revision().next(),
                     ended: None,
-                    told: messages.collect(),
+                    messages: messages.collect(),
                 };
                 watch.streams.push(next);
             }
@@ -166,30 +170,33 @@ impl PlantedWatch {
                 batches(stream).find(|events| events.len() > 1)?.pop();
             }
             PlantedWatch::OutOfOrder => {
-                let (one, two) = (stream.told[middle].at(), stream.told[middle + 1].at());
-                stream.told.swap(middle, middle + 1);
-                stream.told[middle] = with_time(stream.told[middle].clone(), one);
-                stream.told[middle + 1] = with_time(stream.told[middle + 1].clone(), two);
-                if !matches!(stream.told[middle], WatchMessage::Events { .. }) {
+                let (one, two) = (
+                    stream.messages[middle].at(),
+                    stream.messages[middle + 1].at(),
+                );
+                stream.messages.swap(middle, middle + 1);
+                stream.messages[middle] = with_time(stream.messages[middle].clone(), one);
+                stream.messages[middle + 1] = with_time(stream.messages[middle + 1].clone(), two);
+                if !matches!(stream.messages[middle], WatchMessage::Events { .. }) {
                     return None;
                 }
             }
             PlantedWatch::HeadBehind => {
-                if let WatchMessage::Events { revision, .. } = &mut stream.told[middle] {
+                if let WatchMessage::Events { revision, .. } = &mut stream.messages[middle] {
                     revision.0 -= 1;
                 }
             }
-            PlantedWatch::NeverMade => drop(stream.told.remove(0)),
+            PlantedWatch::NeverMade => drop(stream.messages.remove(0)),
             PlantedWatch::MadeTwice => {
-                let duplicate = with_time(stream.told[0].clone(), stream.told[middle].at());
-                stream.told.insert(middle, duplicate);
+                let duplicate = with_time(stream.messages[0].clone(), stream.messages[middle].at());
+                stream.messages.insert(middle, duplicate);
             }
             PlantedWatch::AfterEnd => {
-                stream.ended = Some(stream.asked);
+                stream.ended = Some(stream.invoked);
                 let end = canceled(stream, Revision(0));
                 stream
-                    .told
-                    .insert(last, with_time(end, stream.told[last].at()));
+                    .messages
+                    .insert(last, with_time(end, stream.messages[last].at()));
             }
             PlantedWatch::PhantomValue => {
                 let event = find(stream, |event| !event.record.meta.is_tombstone())?;
@@ -206,35 +213,35 @@ impl PlantedWatch {
             }
             PlantedWatch::Split => {
                 let index = stream
-                    .told
+                    .messages
                     .iter()
                     .position(|message| message.events().len() > 1)?;
-                let WatchMessage::Events { events, .. } = &mut stream.told[index] else {
+                let WatchMessage::Events { events, .. } = &mut stream.messages[index] else {
                     return None;
                 };
                 let rest = vec![events.pop()?];
-                let mut second = stream.told[index].clone();
+                let mut second = stream.messages[index].clone();
                 if let WatchMessage::Events { events, .. } = &mut second {
                     *events = rest;
                 }
-                stream.told.insert(index + 1, second);
+                stream.messages.insert(index + 1, second);
             }
             PlantedWatch::UnaskedPieces => {
-                if let WatchMessage::Events { more, .. } = &mut stream.told[middle] {
+                if let WatchMessage::Events { more, .. } = &mut stream.messages[middle] {
                     *more = true;
                 }
             }
             PlantedWatch::BetweenPieces => {
                 options.fragment = true;
-                let notice = progress(&stream.told[middle - 1]);
-                if let WatchMessage::Events { more, .. } = &mut stream.told[middle] {
+                let notice = progress(&stream.messages[middle - 1]);
+                if let WatchMessage::Events { more, .. } = &mut stream.messages[middle] {
                     *more = true;
                 }
-                let now = stream.told[middle].at();
-                stream.told.insert(middle + 1, with_time(notice, now));
+                let now = stream.messages[middle].at();
+                stream.messages.insert(middle + 1, with_time(notice, now));
             }
             PlantedWatch::ToldTwice => {
-                if let WatchMessage::Events { events, .. } = &mut stream.told[middle] {
+                if let WatchMessage::Events { events, .. } = &mut stream.messages[middle] {
                     let duplicate = events.first()?.clone();
                     events.push(duplicate);
                 }
@@ -301,9 +308,9 @@ fn with_time(mut message: WatchMessage, now: Moment) -> WatchMessage {
 
 /// Returns a cancellation to follow the stream's last message.
 fn canceled(stream: &Stream, compacted: Revision) -> WatchMessage {
-    let last = stream.told.last();
+    let last = stream.messages.last();
     WatchMessage::Canceled {
-        at: last.map_or(stream.asked, WatchMessage::at),
+        at: last.map_or(stream.invoked, WatchMessage::at),
         revision: last.map_or(Revision::EMPTY, WatchMessage::revision),
         compacted,
         denied: false,
@@ -315,8 +322,11 @@ fn find(stream: &mut Stream, predicate: impl Fn(&Event) -> bool) -> Option<&mut 
 }
 
 fn batches(stream: &mut Stream) -> impl Iterator<Item = &mut Vec<Event>> {
-    stream.told.iter_mut().filter_map(|message| match message {
-        WatchMessage::Events { events, .. } => Some(events),
-        _ => None,
-    })
+    stream
+        .messages
+        .iter_mut()
+        .filter_map(|message| match message {
+            WatchMessage::Events { events, .. } => Some(events),
+            _ => None,
+        })
 }

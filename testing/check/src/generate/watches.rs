@@ -109,7 +109,7 @@ pub(super) fn add(history: &mut History, seed: u64, count: u64) {
         history.watches.push(Watch {
             id: WatchId(number),
             client: ClientId(100 + number),
-            wish: options,
+            request: options,
             streams,
         });
     }
@@ -175,10 +175,10 @@ impl Watcher<'_> {
         // The node may lag. A watch without a start revision begins after the node's revision.
         let node_revision = self.random_revision(compacted.max(Revision(1)), last);
         let mut stream = Stream {
-            asked: opened_at,
+            invoked: opened_at,
             start,
             ended: None,
-            told: Vec::new(),
+            messages: Vec::new(),
         };
         if self.rng.percent(10) {
             return (stream, Some(start));
@@ -190,7 +190,7 @@ impl Watcher<'_> {
         };
         let at = self.tick();
         let revision = node_revision;
-        stream.told.push(WatchMessage::Created { at, revision });
+        stream.messages.push(WatchMessage::Created { at, revision });
         let mut delivered = Revision(from.0 - 1);
         while delivered < last {
             let to = self.random_revision(delivered.next(), last);
@@ -202,7 +202,9 @@ impl Watcher<'_> {
             if self.rng.percent(20) {
                 let at = self.tick();
                 let revision = delivered;
-                stream.told.push(WatchMessage::Progress { at, revision });
+                stream
+                    .messages
+                    .push(WatchMessage::Progress { at, revision });
             }
             if self.rng.percent(10) {
                 return (stream, Some(delivered.next()));
@@ -212,7 +214,7 @@ impl Watcher<'_> {
             let ended = self.tick();
             stream.ended = Some(ended);
             let at = self.tick();
-            stream.told.push(WatchMessage::Canceled {
+            stream.messages.push(WatchMessage::Canceled {
                 at,
                 revision: last,
                 compacted: Revision(0),
@@ -244,7 +246,7 @@ impl Watcher<'_> {
         while options.fragment && events.len() > 1 && self.rng.percent(50) {
             let rest = events.split_off(1 + self.rng.below(events.len() as u64 - 1) as usize);
             let at = self.tick();
-            stream.told.push(WatchMessage::Events {
+            stream.messages.push(WatchMessage::Events {
                 at,
                 revision: to,
                 events: std::mem::replace(&mut events, rest),
@@ -255,7 +257,7 @@ impl Watcher<'_> {
             }
         }
         let at = self.tick();
-        stream.told.push(WatchMessage::Events {
+        stream.messages.push(WatchMessage::Events {
             at,
             revision: to,
             events,
@@ -298,12 +300,12 @@ pub(super) fn watch_all(log: &EventLog) -> Watch {
     Watch {
         id: WatchId(1),
         client: ClientId(100),
-        wish: options,
+        request: options,
         streams: vec![Stream {
-            asked: opened_at,
+            invoked: opened_at,
             start: Revision::EMPTY.next(),
             ended: None,
-            told: messages,
+            messages: messages,
         }],
     }
 }

@@ -107,8 +107,8 @@ pub(super) struct HeaderLine {
     pub(super) version: u32,
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub(super) revision: i64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lingers: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "lingers")]
+    pub(super) max_delay: Option<u64>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]

@@ -39,7 +39,7 @@ pub struct History {
     pub base: Revision,
     /// How long an abandoned request may take to reach the log, in nanoseconds. `None` means no
     /// limit.
-    pub lingers: Option<u64>,
+    pub max_delay: Option<u64>,
     /// The operations of all clients, in any order. IDs are unique.
     pub operations: Vec<Operation>,
     /// The watches of all clients, in any order. IDs are unique.
@@ -216,7 +216,7 @@ impl Default for History {
     fn default() -> History {
         History {
             base: Revision::EMPTY,
-            lingers: None,
+            max_delay: None,
             operations: Vec::new(),
             watches: Vec::new(),
             locks: Vec::new(),

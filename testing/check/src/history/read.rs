@@ -34,7 +34,7 @@ const VERSION_DENIED: u32 = 3;
 /// The first version with locks.
 const VERSION_LOCKS: u32 = 4;
 
-/// The first version with leases and the `lingers` field.
+/// The first version with leases and the `max_delay` field.
 const VERSION_LEASES: u32 = 5;
 
 /// Maximum line length in bytes, excluding the newline.
@@ -115,7 +115,7 @@ pub enum BadLine {
     /// Two leases have the same ID.
     #[error("duplicate lease ID {0}")]
     DuplicateLease(i64),
-    /// The file's version predates leases and the `lingers` field.
+    /// The file's version predates leases and the `max_delay` field.
     #[error("format version {0} does not support leases or `lingers`")]
     LeaseTooEarly(u32),
     /// A watch's messages are not in chronological order, or precede its request.
@@ -168,7 +168,7 @@ impl History {
                 serde_json::from_slice(&bytes).map_err(|error| invalid(BadLine::Json(error)))?;
             match &line {
                 Line::Header(header)
-                    if header.version < VERSION_LEASES && header.lingers.is_some() =>
+                    if header.version < VERSION_LEASES && header.max_delay.is_some() =>
                 {
                     return Err(invalid(BadLine::LeaseTooEarly(header.version)));
                 }
@@ -222,7 +222,7 @@ fn add_line(history: &mut History, line: Line, number: u64) -> Result<(), BadLin
                 });
             }
             history.base = in_range(Revision(header.revision), Revision::EMPTY)?;
-            history.lingers = header.lingers;
+            history.max_delay = header.max_delay;
         }
         _ if number == 1 => return Err(BadLine::Header),
         Line::Operation(operation) => {
@@ -301,12 +301,12 @@ fn validate_watch(watch: &Watch) -> Result<(), BadLine> {
         in_order.then_some(()).ok_or(BadLine::WatchBackwards)
     };
     for stream in &watch.streams {
-        advance(stream.asked)?;
+        advance(stream.invoked)?;
         in_range(stream.start, Revision(0))?;
-        if stream.ended.is_some_and(|ended| ended < stream.asked) {
+        if stream.ended.is_some_and(|ended| ended < stream.invoked) {
             return Err(BadLine::WatchBackwards);
         }
-        for message in &stream.told {
+        for message in &stream.messages {
             advance(message.at())?;
             in_range(message.revision(), Revision(0))?;
             if let WatchMessage::Canceled { compacted, .. } = message {

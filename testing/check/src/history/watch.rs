@@ -22,7 +22,7 @@ pub struct Watch {
     /// The watching client.
     pub client: ClientId,
     /// The watched keys and options.
-    pub wish: WatchSpec,
+    pub request: WatchSpec,
     /// The streams, in chronological order.
     pub streams: Vec<Stream>,
 }
@@ -73,13 +73,13 @@ impl WatchSpec {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stream {
     /// When the stream was requested.
-    pub asked: Moment,
+    pub invoked: Moment,
     /// The requested start revision. 0 means the node's next revision.
     pub start: Revision,
     /// When the client requested cancellation, if it did.
     pub ended: Option<Moment>,
     /// The messages received until the stream or the run ended.
-    pub told: Vec<WatchMessage>,
+    pub messages: Vec<WatchMessage>,
 }
 
 /// A message received on a watch stream.

@@ -12,10 +12,10 @@ use super::{ClientId, Event, Moment, Stream, Watch, WatchId, WatchMessage, Watch
 
 structs! {
     Stream => StreamLine {
-        asked: Moment,
+        invoked as "asked": Moment,
         start: Revision = default,
         ended: Option<Moment> = default,
-        told: Vec<WatchMessage> = default,
+        messages as "told": Vec<WatchMessage> = default,
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) enum EventLine {
 impl WatchLine {
     /// Returns whether any stream was canceled for lack of permission.
     pub(super) fn is_denied(&self) -> bool {
-        let mut messages = self.streams.iter().flat_map(|stream| &stream.told);
+        let mut messages = self.streams.iter().flat_map(|stream| &stream.messages);
         messages.any(|message| matches!(message, MessageLine::Canceled { denied: true, .. }))
     }
 }
@@ -79,7 +79,7 @@ impl Json for Watch {
     type Line = WatchLine;
 
     fn to_line(&self) -> WatchLine {
-        let options = &self.wish;
+        let options = &self.request;
         WatchLine {
             id: self.id,
             client: self.client,
@@ -96,7 +96,7 @@ impl Json for Watch {
         Watch {
             id: line.id,
             client: line.client,
-            wish: WatchSpec {
+            request: WatchSpec {
                 keys: Json::from_line(line.keys),
                 prev_kv: line.prev_kv,
                 no_put: line.no_put,

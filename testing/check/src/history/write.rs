@@ -14,7 +14,7 @@ impl History {
         let header = HeaderLine {
             version: VERSION,
             revision: self.base.0,
-            lingers: self.lingers,
+            max_delay: self.max_delay,
         };
         write_line(out, &Line::Header(header))?;
         for operation in &self.operations {

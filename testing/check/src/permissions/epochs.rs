@@ -99,7 +99,7 @@ impl Epochs {
         for (index, change) in changes.iter().enumerate() {
             let Some(mut before) = states else { break };
             if change.learned.is_some_and(is_committed) {
-                expire_pending(&mut before, changes, change.asked, max_delay);
+                expire_pending(&mut before, changes, change.invoked, max_delay);
             }
             let after = match &change.learned {
                 None => {
@@ -135,11 +135,11 @@ impl Epochs {
             });
             let during = after.clone().map(|after| merge(before, after));
             epochs.push(Epoch {
-                start: change.asked,
+                start: change.invoked,
                 states: during.filter(|states| states.len() <= STATES_MAX),
             });
             epochs.push(Epoch {
-                start: change.told,
+                start: change.returned,
                 states: after.clone(),
             });
             states = after;
@@ -180,7 +180,8 @@ fn expire_pending(
     max_delay: Option<u64>,
 ) {
     let Some(max_delay) = max_delay else { return };
-    let in_transit = |index: &usize| changes[*index].told.0.saturating_add(max_delay) > invoked.0;
+    let in_transit =
+        |index: &usize| changes[*index].returned.0.saturating_add(max_delay) > invoked.0;
     for state in states.iter_mut() {
         state.pending.retain(in_transit);
     }
@@ -189,8 +190,8 @@ fn expire_pending(
 
 fn report_wrong_change(change: &Change, violations: &mut Violations) {
     let Change {
-        asked: invoked,
-        told: returned,
+        invoked: invoked,
+        returned: returned,
         command,
         learned: outcome,
     } = change;

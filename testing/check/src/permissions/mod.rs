@@ -6,7 +6,7 @@
 //! checker tracks every auth state possible at each time, and reports a response that none of them
 //! allows. The rules, by violation kind:
 //!
-//! 1. `trespass`: a request succeeds only if some possible state permits it.
+//! 1. `unauthorized`: a request succeeds only if some possible state permits it.
 //! 2. `dead_token`: a token is invalid once its password is changed or its user is deleted.
 //! 3. `locked_out`: a request with a valid token and sufficient permissions is not denied.
 //! 4. `wrong_proof`: a login succeeds only with the user's password.
@@ -41,9 +41,9 @@ pub type AuthOutcome = Option<AuthResult>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// When the request was sent.
-    pub asked: Moment,
+    pub invoked: Moment,
     /// When the response arrived or the client stopped waiting.
-    pub told: Moment,
+    pub returned: Moment,
     /// The change. Passwords are compared by their hash field, which may be a placeholder.
     pub command: AuthCommand,
     /// The outcome. This includes rejections unrelated to auth, such as a lost quorum.
@@ -58,9 +58,9 @@ pub struct Token {
     /// The password used to log in.
     pub password: PasswordHash,
     /// When the login request was sent.
-    pub asked: Moment,
+    pub invoked: Moment,
     /// When the token arrived.
-    pub told: Moment,
+    pub returned: Moment,
 }
 
 /// An action subject to access control.
@@ -85,11 +85,11 @@ pub struct Request {
     /// The token presented, if any.
     pub token: Option<Token>,
     /// The requested action.
-    pub wish: AuthAction,
+    pub request: AuthAction,
     /// When the request was sent.
-    pub asked: Moment,
+    pub invoked: Moment,
     /// When the response arrived.
-    pub told: Moment,
+    pub returned: Moment,
     /// The outcome.
     pub learned: AuthOutcome,
 }
@@ -103,7 +103,7 @@ pub struct AuthHistory {
     pub requests: Vec<Request>,
     /// How long an abandoned request may take to reach the log, in nanoseconds. `None` means no
     /// limit.
-    pub lingers: Option<u64>,
+    pub max_delay: Option<u64>,
 }
 
 /// The results of the permission checker.
@@ -132,7 +132,11 @@ pub fn check(history: &AuthHistory) -> Findings {
         findings.changes += u64::from(change.learned == Some(Ok(())));
         findings.unknown += u64::from(change.learned.is_none());
     }
-    let epochs = Epochs::new(&history.changes, history.lingers, &mut findings.violations);
+    let epochs = Epochs::new(
+        &history.changes,
+        history.max_delay,
+        &mut findings.violations,
+    );
     for request in &history.requests {
         let Some(result) = request.learned else {
             continue;
@@ -161,7 +165,7 @@ fn possible_decisions(request: &Request, epochs: &Epochs) -> Option<Vec<Decision
     // The credential versions for which the token may have been issued.
     let mut versions = Vec::new();
     if let Some(token) = &request.token {
-        for state in epochs.between(token.asked, token.told)? {
+        for state in epochs.between(token.invoked, token.returned)? {
             if state.users.verify_password(&token.user, &token.password) {
                 versions.extend(state.credential_version(&token.user));
             }
@@ -174,8 +178,8 @@ fn possible_decisions(request: &Request, epochs: &Epochs) -> Option<Vec<Decision
         }
     }
     let mut decisions = Vec::new();
-    for state in epochs.between(request.asked, request.told)? {
-        match (&request.wish, &request.token) {
+    for state in epochs.between(request.invoked, request.returned)? {
+        match (&request.request, &request.token) {
             (AuthAction::Prove { user, password }, _) => {
                 let authenticated = state.users.verify_password(user, password);
                 let access = authenticated.then_some(()).ok_or(ErrorCode::AuthFailed);
@@ -186,7 +190,7 @@ fn possible_decisions(request: &Request, epochs: &Epochs) -> Option<Vec<Decision
             }
             (_, None) => decisions.push(Decision {
                 authenticated: false,
-                access: authorize(&state.users, &Principal::Nobody, &request.wish)?,
+                access: authorize(&state.users, &Principal::Anonymous, &request.request)?,
             }),
             (_, Some(token)) => {
                 // A valid token is equivalent to a freshly issued one.
@@ -194,7 +198,7 @@ fn possible_decisions(request: &Request, epochs: &Epochs) -> Option<Vec<Decision
                     name: Arc::clone(&token.user),
                     revision: AuthRevision(state.users.status().1),
                 });
-                let access = authorize(&state.users, &principal, &request.wish)?;
+                let access = authorize(&state.users, &principal, &request.request)?;
                 let current = state.credential_version(&token.user);
                 // The token's actual version is unknown, so consider each of them.
                 for version in &versions {
@@ -233,7 +237,7 @@ fn check_request(
     let is_invalidated =
         request.token.is_some() && decisions.iter().all(|decision| !decision.authenticated);
     findings.dead += u64::from(is_invalidated);
-    let is_login = matches!(request.wish, AuthAction::Prove { .. });
+    let is_login = matches!(request.request, AuthAction::Prove { .. });
     let is_possible = decisions.iter().any(|decision| match result {
         Ok(()) => decision.access.is_ok(),
         Err(ErrorCode::PermissionDenied) => decision.access == Err(ErrorCode::PermissionDenied),
@@ -245,11 +249,11 @@ fn check_request(
     let kind = match result {
         _ if is_login && result.is_ok() => Kind::WrongProof,
         Ok(()) if is_invalidated => Kind::DeadToken,
-        Ok(()) => Kind::Trespass,
+        Ok(()) => Kind::Unauthorized,
         Err(_) => Kind::LockedOut,
     };
     let message = || {
-        let name = match (&request.wish, &request.token) {
+        let name = match (&request.request, &request.token) {
             (AuthAction::Prove { user, .. }, _) => user,
             (_, Some(token)) => &token.user,
             (_, None) => "an anonymous client",
@@ -261,9 +265,9 @@ fn check_request(
         format!(
             "{} by {name} was {outcome} between {} and {}; none of {} possible states allows \
              this, and the first expects {:?}",
-            describe(&request.wish),
-            request.asked,
-            request.told,
+            describe(&request.request),
+            request.invoked,
+            request.returned,
             decisions.len(),
             decisions[0].access
         )

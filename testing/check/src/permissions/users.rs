@@ -102,7 +102,7 @@ impl Users {
         let caller = match principal {
             _ if !self.enabled => return Some(Ok(())),
             Principal::Node => return Some(Ok(())),
-            Principal::Nobody => return Some(Err(ErrorCode::UserEmpty)),
+            Principal::Anonymous => return Some(Err(ErrorCode::UserEmpty)),
             Principal::User(identity) => identity,
         };
         if caller.revision.0 < self.enabled_since {
@@ -414,7 +414,10 @@ mod tests {
         let denied = Some(Err(ErrorCode::PermissionDenied));
         assert_eq!(users.authorize(&user(7), &put(true)), denied);
         let anonymous = Some(Err(ErrorCode::UserEmpty));
-        assert_eq!(users.authorize(&Principal::Nobody, &put(false)), anonymous);
+        assert_eq!(
+            users.authorize(&Principal::Anonymous, &put(false)),
+            anonymous
+        );
         let old = Some(Err(ErrorCode::AuthRevisionOld));
         assert_eq!(users.authorize(&user(6), &put(false)), old);
         let name = "u".into();

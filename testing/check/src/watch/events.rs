@@ -9,7 +9,7 @@ use crate::violation::Kind;
 
 /// Checks that every event matches the watch's key range and filters.
 pub(super) fn filter(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
-    let options = &view.watch.wish;
+    let options = &view.watch.request;
     for (_, event) in view.events() {
         let record = &event.record;
         let deleted = record.meta.is_tombstone();
@@ -79,7 +79,7 @@ pub(super) fn previous(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
                 format!("received prev_kv {actual} for {key} at revision {at}, expected {expected}")
             });
         };
-        if !view.watch.wish.prev_kv {
+        if !view.watch.request.prev_kv {
             if actual.is_some() {
                 report("nothing, because it was not requested");
             }

@@ -9,7 +9,7 @@ use crate::violation::Kind;
 /// Checks that a stream starts with its only `Created` message and that nothing follows `Canceled`.
 pub(super) fn lifecycle(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
     let mut is_canceled = false;
-    for (index, message) in view.stream.told.iter().enumerate() {
+    for (index, message) in view.stream.messages.iter().enumerate() {
         let at = message.revision();
         if is_canceled {
             reporter.report(Kind::WatchPairing, at, || {
@@ -36,7 +36,7 @@ pub(super) fn lifecycle(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
 pub(super) fn atomic(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
     let mut incomplete = None;
     let mut newest = None;
-    for message in &view.stream.told {
+    for message in &view.stream.messages {
         if let Some(revision) = incomplete
             && !matches!(message, WatchMessage::Events { .. })
         {
@@ -54,7 +54,7 @@ pub(super) fn atomic(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
         else {
             continue;
         };
-        if *more && !view.watch.wish.fragment {
+        if *more && !view.watch.request.fragment {
             reporter.report(Kind::WatchSplit, *revision, || {
                 format!("received revision {revision} in fragments without enabling them")
             });
@@ -79,7 +79,7 @@ pub(super) fn atomic(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
 /// A cancellation for compaction must include the revision to resume from. Histories contain no
 /// permissions, so denials are trusted here and must be checked separately.
 pub(super) fn cancellation(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
-    for message in &view.stream.told {
+    for message in &view.stream.messages {
         let WatchMessage::Canceled {
             at,
             revision,

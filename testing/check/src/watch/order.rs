@@ -77,7 +77,7 @@ pub(super) fn causality(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
 pub(super) fn bookmarkable(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
     let mut progress = Revision(0);
     let mut newest = Revision(0);
-    for message in &view.stream.told {
+    for message in &view.stream.messages {
         for event in message.events() {
             let at = event.record.meta.mod_revision;
             if at <= progress {

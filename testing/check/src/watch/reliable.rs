@@ -54,7 +54,11 @@ fn missing<'h>(
     view.timeline
         .between(from, to)
         .iter()
-        .filter(|change| view.watch.wish.matches(change.key, change.value.is_none()))
+        .filter(|change| {
+            view.watch
+                .request
+                .matches(change.key, change.value.is_none())
+        })
         .map(|change| (change.revision, change.key))
         .filter(|change| received.binary_search(change).is_err())
         .collect()

@@ -21,7 +21,7 @@ pub(super) struct StreamView<'h> {
 
 impl<'h> StreamView<'h> {
     pub(super) fn new(watch: &'h Watch, stream: &'h Stream, timeline: &'h Timeline<'h>) -> Self {
-        let created = stream.told.iter().find_map(|message| match message {
+        let created = stream.messages.iter().find_map(|message| match message {
             WatchMessage::Created { revision, .. } => Some(*revision),
             _ => None,
         });
@@ -31,7 +31,7 @@ impl<'h> StreamView<'h> {
         });
         let mut delivered: Option<Revision> = None;
         let mut newest = None;
-        for message in &stream.told {
+        for message in &stream.messages {
             let reached = match message {
                 WatchMessage::Events { events, more, .. } => {
                     let last = events.iter().map(|event| event.record.meta.mod_revision);
@@ -54,7 +54,7 @@ impl<'h> StreamView<'h> {
 
     /// Returns each event with the message that carried it.
     pub(super) fn events(&self) -> impl Iterator<Item = (&'h WatchMessage, &'h Event)> {
-        let messages = self.stream.told.iter();
+        let messages = self.stream.messages.iter();
         messages.flat_map(|message| message.events().iter().map(move |event| (message, event)))
     }
 
@@ -68,10 +68,13 @@ impl<'h> StreamView<'h> {
 
     /// Returns the revision of each progress notification.
     pub(super) fn progress(&self) -> impl Iterator<Item = Revision> {
-        self.stream.told.iter().filter_map(|message| match message {
-            WatchMessage::Progress { revision, .. } => Some(*revision),
-            _ => None,
-        })
+        self.stream
+            .messages
+            .iter()
+            .filter_map(|message| match message {
+                WatchMessage::Progress { revision, .. } => Some(*revision),
+                _ => None,
+            })
     }
 }
 

@@ -104,7 +104,7 @@ impl<'h> UnknownWrites<'h> {
             let operation = &history.operations[index as usize];
             let after = order.before(operation.invoked).revision;
             unknown.after.insert(index, after);
-            if let (Some(returned), Some(max_delay)) = (operation.returned, history.lingers) {
+            if let (Some(returned), Some(max_delay)) = (operation.returned, history.max_delay) {
                 let deadline = Moment(returned.0.saturating_add(max_delay));
                 unknown.until.insert(index, order.upper_bound(deadline));
             }

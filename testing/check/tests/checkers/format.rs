@@ -110,7 +110,7 @@ fn version_4_is_readable_but_rejects_leases() {
     let lingers = r#"{"header":{"version":4,"lingers":9}}"#;
     assert_eq!(read_error(&[lingers]), (1, expected.to_owned()));
     let lingers = lingers.replace('4', "5");
-    assert_eq!(read(&[lingers.as_str()]).unwrap().lingers, Some(9));
+    assert_eq!(read(&[lingers.as_str()]).unwrap().max_delay, Some(9));
     let expected = "duplicate lease ID 7";
     assert_eq!(
         read_error(&[HEADER, lease, lease]),

@@ -34,7 +34,7 @@ impl MachineHarness {
         self.index += 1;
         let proposal = Proposal {
             request: None,
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             command,
         };
         let index = LogIndex(self.index);

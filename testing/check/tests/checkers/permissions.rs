@@ -71,14 +71,14 @@ fn unknown_change_may_never_apply_and_rejected_change_never_does() {
 
 /// The generator applies a lost request at most 300 ns after its invocation.
 #[test]
-fn lingers_bounds_delay_of_unknown_changes() {
+fn maximum_bounds_delay_of_unknown_changes() {
     let mut false_positives = 0;
     for seed in 0..60 {
         let mut history = generate::good_auth(seed, 150);
-        history.lingers = Some(300);
+        history.max_delay = Some(300);
         let findings = check(&history);
         assert!(findings.violations.is_empty(), "seed {seed}: {findings:#?}");
-        history.lingers = Some(0);
+        history.max_delay = Some(0);
         false_positives += check(&history).violations.count();
     }
     assert!(false_positives > 0);
@@ -86,17 +86,17 @@ fn lingers_bounds_delay_of_unknown_changes() {
 
 /// Appends a change long after all others and moves the last request after it.
 fn append_change(history: &mut AuthHistory, command: AuthCommand, outcome: AuthOutcome) {
-    let invoked = history.changes.last().unwrap().told.0 + 1_000;
+    let invoked = history.changes.last().unwrap().returned.0 + 1_000;
     let times = |from| (Moment(from), Moment(from + 1));
     let (invoked, returned) = times(invoked);
     history.changes.push(Change {
-        asked: invoked,
-        told: returned,
+        invoked: invoked,
+        returned: returned,
         command,
         learned: outcome,
     });
     let last = history.requests.last_mut().unwrap();
-    (last.asked, last.told) = times(returned.0 + 100);
+    (last.invoked, last.returned) = times(returned.0 + 100);
 }
 
 fn grant(key: &'static str) -> AuthCommand {
@@ -118,8 +118,8 @@ fn equivalent_candidate_states_are_merged() {
     }
     let unbounded = check(&history);
     assert!(unbounded.undecided > 0 && unbounded.violations.is_empty());
-    history.lingers = Some(300);
-    assert!(check(&history).violations.has(Kind::Trespass));
+    history.max_delay = Some(300);
+    assert!(check(&history).violations.has(Kind::Unauthorized));
 }
 
 /// A rejection constrains only the state at that time, not later states.
@@ -136,21 +136,23 @@ fn unknown_change_may_apply_after_rejection_it_would_have_prevented() {
 #[test]
 fn request_concurrent_with_change_may_see_old_state() {
     let mut history = generate::bad_auth(3, 12, PlantedRight::DoneAfterRevoke);
-    let Change { asked: invoked, .. } = *history.changes.last().unwrap();
+    let Change {
+        invoked: invoked, ..
+    } = *history.changes.last().unwrap();
     let last = history.requests.last_mut().unwrap();
-    (last.asked, last.told) = (invoked, invoked);
+    (last.invoked, last.returned) = (invoked, invoked);
     assert!(check(&history).violations.is_empty());
 }
 
 #[test]
 fn too_many_candidate_states_count_as_undecided() {
     let mut history = generate::bad_auth(3, 12, PlantedRight::DoneAfterRevoke);
-    let invoked = history.changes.last().unwrap().told;
+    let invoked = history.changes.last().unwrap().returned;
     for nth in 0..12 {
         let name = format!("new{nth}").into();
         history.changes.push(Change {
-            asked: invoked,
-            told: invoked,
+            invoked: invoked,
+            returned: invoked,
             command: AuthCommand::RoleAdd { name },
             learned: None,
         });

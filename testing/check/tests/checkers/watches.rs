@@ -1,10 +1,9 @@
 //! Tests the watch checker on generated histories, with and without injected violations.
 
-use hstore_check::checker;
 use hstore_check::generate::{self, Log, Plan, PlantedWatch};
 use hstore_check::history::WatchMessage;
 use hstore_check::violation::Kind;
-use hstore_check::watch;
+use hstore_check::{checker, watch};
 use hstore_core::id::Revision;
 
 fn plan(seed: u64) -> Plan {
@@ -70,7 +69,7 @@ fn baseline_watch_passes_without_injection() {
     // Removing the duplicate `Created` message restores the watch that all injections start from.
     for seed in 0..60 {
         let mut history = generate::bad_watch(seed, &plan(seed), PlantedWatch::MadeTwice).unwrap();
-        let messages = &mut history.watches[0].streams[0].told;
+        let messages = &mut history.watches[0].streams[0].messages;
         let duplicate = messages
             .iter()
             .rposition(|message| matches!(message, WatchMessage::Created { .. }));
@@ -137,7 +136,7 @@ fn report_counts_watches() {
 fn denied_watch_has_no_compact_revision_or_later_messages() {
     let violations = |compacted: i64, more: bool| {
         let mut history = generate::bad_watch(1, &plan(1), PlantedWatch::MadeTwice).unwrap();
-        let messages = &mut history.watches[0].streams[0].told;
+        let messages = &mut history.watches[0].streams[0].messages;
         let created = messages[0].clone();
         let (at, revision) = (created.at(), created.revision());
         *messages = vec![

@@ -283,10 +283,10 @@ fn unknown_delete_is_reassigned_to_complete_matching() {
 #[test]
 fn unknown_write_cannot_apply_after_linger_period() {
     let mut history = with_changes(&["1-2 delete a -> ?"], &["a", "b", "-a"]);
-    for (lingers, is_valid) in [(None, true), (Some(30), true), (Some(5), false)] {
-        history.lingers = lingers;
+    for (max_delay, is_valid) in [(None, true), (Some(30), true), (Some(5), false)] {
+        history.max_delay = max_delay;
         let violations = check(&history).violations;
-        assert_eq!(!violations.has(Kind::Phantom), is_valid, "{lingers:?}");
+        assert_eq!(!violations.has(Kind::Phantom), is_valid, "{max_delay:?}");
     }
 }
 

@@ -301,7 +301,7 @@ fn internal_subcommands_require_the_demo_as_parent() {
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("DEMO"), "").unwrap();
     let name = dir.to_str().unwrap();
-    for args in [&["demo-node", "--data", name][..], &["demo-warden", name]] {
+    for args in [&["demo-node", "--data", name][..], &["demo-reaper", name]] {
         // First without a control socket, then with one from a different parent program.
         world.server(args).failed(2, "invalid_argument");
         let (ours, theirs) = UnixStream::pair().unwrap();

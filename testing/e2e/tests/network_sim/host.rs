@@ -177,7 +177,7 @@ impl Host {
             )
         };
         let identity = Identity::read(&disk, &data_dir())?;
-        if identity.is_none_or(|identity| identity.stage == Stage::Drawn) {
+        if identity.is_none_or(|identity| identity.stage == Stage::Unassigned) {
             self.allocate_id(&disk).await?;
         }
         let config = NodeConfig::new(
@@ -190,7 +190,7 @@ impl Host {
         let env = Env {
             transport: Arc::new(PeerTransport::through(self.net.dialer(self.name))),
             disk: Arc::new(disk),
-            lanes: DiskLatency::new(seed ^ 1).executors(),
+            executors: DiskLatency::new(seed ^ 1).executors(),
             clock: Arc::new(SimClock),
             engine: engines,
             gate: None,
@@ -204,10 +204,10 @@ impl Host {
             node: node.clone(),
             limits: Limits::default(),
             lifecycle: Arc::new(NoopLifecycle),
-            data_folder: "/data".to_owned(),
+            data_dir: "/data".to_owned(),
             settings: StartSettings::default(),
             allowed_hosts: Vec::new(),
-            examiner: HostProbe::new(
+            host_probe: HostProbe::new(
                 Arc::new(self.state().disk.clone()),
                 DiskLatency::new(seed ^ 2).executors(),
                 data_dir(),

@@ -28,15 +28,15 @@ impl SampleInvariant for Completeness {
         };
         for observed in &sample.nodes {
             let status = &observed.status;
-            let is_leader = status.standing.role == Role::Leader;
-            let leader = (status.standing.term, status.node);
+            let is_leader = status.leader_state.role == Role::Leader;
+            let leader = (status.leader_state.term, status.node);
             if !is_leader || leader < (committed.term, committed.leader) {
                 continue;
             }
             if status.last < Some(committed.index) {
                 return Err(format!(
                     "node {} leads term {} with {:?} as its last entry; {committed:?} is committed",
-                    status.node, status.standing.term, status.last
+                    status.node, status.leader_state.term, status.last
                 ));
             }
         }

@@ -24,11 +24,11 @@ impl SampleInvariant for Election {
 
     fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
-            let state = &observed.status.standing;
+            let state = &observed.status.leader_state;
             let node = observed.status.node;
             if let Some(leader) = state.leader {
                 let now = (state.term, leader);
-                let before = self.followed.insert((node, observed.life), now);
+                let before = self.followed.insert((node, observed.generation), now);
                 if before.is_some_and(|before| before > now) {
                     return Err(format!(
                         "node {node} went from leader {before:?} to {now:?}"

@@ -19,7 +19,7 @@ impl SampleInvariant for Memberships {
 
     fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
-            let membership = &observed.status.standing.membership;
+            let membership = &observed.status.leader_state.membership;
             let Some(id) = membership.log_id else {
                 continue;
             };

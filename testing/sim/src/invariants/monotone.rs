@@ -53,7 +53,7 @@ impl SampleInvariant for Monotone {
     fn check(&mut self, sample: &ClusterSample) -> Result<(), String> {
         for observed in &sample.nodes {
             let status = &observed.status;
-            let now = Progress::new(observed.life, status);
+            let now = Progress::new(observed.generation, status);
             if let Some(before) = self.progress.insert(status.node, now)
                 && before.generation == now.generation
                 && now.is_behind(&before)
@@ -63,7 +63,7 @@ impl SampleInvariant for Monotone {
                     status.node
                 ));
             }
-            let term = status.standing.term;
+            let term = status.leader_state.term;
             if let Some(before) = self.terms.insert(status.node, term)
                 && term < before
             {

@@ -26,7 +26,7 @@ impl SampleInvariant for Quorum {
         let newest = sample
             .nodes
             .iter()
-            .map(|observed| &observed.status.standing.membership)
+            .map(|observed| &observed.status.leader_state.membership)
             .max_by_key(|membership| membership.log_id.map(|id| id.index));
         let Some(membership) = newest else {
             return Ok(());

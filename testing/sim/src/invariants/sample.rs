@@ -30,7 +30,7 @@ pub struct NodeSample {
     /// The host index.
     pub at: usize,
     /// The process generation.
-    pub life: u64,
+    pub generation: u64,
     /// The status that the node reports.
     pub status: NodeStatus,
 }
@@ -133,7 +133,7 @@ impl ClusterSample {
                 let is_real = |it: &Node| lost != Some(host) || it.pending_replacement().is_none();
                 Some(NodeSample {
                     at: host,
-                    life: world.generation(host),
+                    generation: world.generation(host),
                     status: world.node(host).filter(is_real)?.status(),
                 })
             })

@@ -15,7 +15,7 @@ impl SampleInvariant for Votes {
             let (Some(node), Some(Ok(log))) = (node, &disk.log) else {
                 continue;
             };
-            let term = node.status.standing.term;
+            let term = node.status.leader_state.term;
             if !disk.lost && term > log.term {
                 return Err(format!(
                     "node {} is in term {term}, but its synced disk has term {}",

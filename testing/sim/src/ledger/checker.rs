@@ -84,14 +84,14 @@ impl Findings {
             is_complete: nodes.iter().all(|node| applied(node) <= replay.upto),
             ..Findings::default()
         };
-        for proposal in &records.asked {
-            findings.check_proposal(proposal, &records.asked, &replay);
+        for proposal in &records.proposals {
+            findings.check_proposal(proposal, &records.proposals, &replay);
         }
         findings.check_principals(records, &replay);
-        for access in &records.looked {
+        for access in &records.accesses {
             findings.check_access(access, &replay);
         }
-        for delivery in &records.heard {
+        for delivery in &records.deliveries {
             findings.check_delivery(delivery, &replay);
         }
         for change in &records.tuned {
@@ -143,7 +143,9 @@ impl Findings {
         all: &[ProposalRecord],
         replay: &Replay,
     ) {
-        let Some(result) = proposal.told else { return };
+        let Some(result) = proposal.result else {
+            return;
+        };
         let request = proposal.request;
         if result == Err(ErrorCode::SessionExpired) {
             // This error reveals nothing about the original decision.
@@ -173,7 +175,7 @@ impl Findings {
         if decision.follows_rejection && result == Err(ErrorCode::UserEmpty) {
             // The decision belongs to another attempt, if the client made one.
             let mut attempts = all.iter().filter(|it| it.request == request);
-            if attempts.any(|it| it.told != proposal.told) {
+            if attempts.any(|it| it.result != proposal.result) {
                 return;
             }
         }
@@ -190,7 +192,7 @@ impl Findings {
     /// Checks that each request is logged with the principal of one of its attempts.
     fn check_principals(&mut self, records: &LedgerRecords, replay: &Replay) {
         let mut principals: BTreeMap<(u64, u64), Vec<&Principal>> = BTreeMap::new();
-        for proposal in &records.asked {
+        for proposal in &records.proposals {
             let id = (proposal.request.client, proposal.request.sequence);
             principals.entry(id).or_default().push(&proposal.principal);
         }
@@ -213,12 +215,12 @@ impl Findings {
             self.unchecked += 1;
             return;
         };
-        self.count(access.told);
+        self.count(access.result);
         let mut expected = states.map(|users| users.may_read(&access.principal, &access.keys));
-        if !expected.any(|expected| expected == access.told) {
+        if !expected.any(|expected| expected == access.result) {
             self.violation(format!(
                 "authorization: {} of {:?} by {:?} returned {:?} between {} and {}",
-                access.what, access.keys, access.principal, access.told, access.from, access.upto
+                access.what, access.keys, access.principal, access.result, access.from, access.upto
             ));
         }
     }
@@ -313,15 +315,15 @@ mod tests {
         RequestId {
             client: 1,
             sequence,
-            answered_below: 1,
-            born: LogIndex(0),
+            acknowledged_below: 1,
+            start_index: LogIndex(0),
         }
     }
 
     fn put(sequence: u64) -> Proposal {
         Proposal {
             request: Some(request(sequence)),
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             command: Command::Put(kv::put("a", format!("v{sequence}"))),
         }
     }
@@ -364,11 +366,11 @@ mod tests {
     fn proposal_records(result: &[(u64, AuthResult)]) -> LedgerRecords {
         let proposal = result.iter().map(|(sequence, result)| ProposalRecord {
             request: request(*sequence),
-            principal: Principal::Nobody,
-            told: Some(*result),
+            principal: Principal::Anonymous,
+            result: Some(*result),
         });
         LedgerRecords {
-            asked: proposal.collect(),
+            proposals: proposal.collect(),
             ..LedgerRecords::default()
         }
     }
@@ -433,7 +435,7 @@ mod tests {
             assert!(violations.len() == 1 && violations[0].starts_with("no_rejected_write"));
         }
         let mut other = proposal_records(&[(1, Ok(()))]);
-        other.asked[0].principal = Principal::Node;
+        other.proposals[0].principal = Principal::Node;
         let violations = find_violations(&other, &[]);
         assert!(violations.len() == 1 && violations[0].starts_with("principal_attribution"));
     }
@@ -442,11 +444,11 @@ mod tests {
     fn access_result_must_match_some_index_in_range() {
         let access = |from, upto, result| AccessRecord {
             what: "a read",
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             keys: KeyRange::all(),
             from: LogIndex(from),
             upto: LogIndex(upto),
-            told: result,
+            result: result,
         };
         let no_user = Err(ErrorCode::UserEmpty);
         for (access, is_valid) in [
@@ -460,7 +462,7 @@ mod tests {
             (access(4, 4, Ok(())), true),
         ] {
             let records = LedgerRecords {
-                looked: vec![access],
+                accesses: vec![access],
                 ..LedgerRecords::default()
             };
             assert_eq!(
@@ -480,13 +482,13 @@ mod tests {
             }
             // The observed log has three entries, and ends before the second request.
             let mut records = proposal_records(&[(1, Ok(())), (5, Ok(()))]);
-            records.looked.push(AccessRecord {
+            records.accesses.push(AccessRecord {
                 what: "a read",
-                principal: Principal::Nobody,
+                principal: Principal::Anonymous,
                 keys: KeyRange::all(),
                 from: LogIndex(3),
                 upto: LogIndex(4),
-                told: Ok(()),
+                result: Ok(()),
             });
             let findings = Findings::new(&records, &committed_log(), &BTreeSet::new(), &nodes);
             assert_eq!(findings.verdict.broken, [""; 0]);
@@ -498,8 +500,8 @@ mod tests {
     #[test]
     fn detects_events_delivered_after_permission_loss() {
         let delivery = |created, upto, value: &'static str| LedgerRecords {
-            heard: vec![WatchRecord {
-                principal: Principal::Nobody,
+            deliveries: vec![WatchRecord {
+                principal: Principal::Anonymous,
                 keys: KeyRange::all(),
                 made: LogIndex(created),
                 upto: LogIndex(upto),

@@ -38,7 +38,7 @@ pub struct ProposalRecord {
     /// The principal that sent the request.
     pub principal: Principal,
     /// The result, if a response arrived.
-    pub told: Option<AuthResult>,
+    pub result: Option<AuthResult>,
 }
 
 /// A read authorization decided at some index within a range of the log.
@@ -55,7 +55,7 @@ pub struct AccessRecord {
     /// The last index at which it may have been decided.
     pub upto: LogIndex,
     /// The authorization result.
-    pub told: AuthResult,
+    pub result: AuthResult,
 }
 
 /// Events delivered to a watcher.
@@ -77,11 +77,11 @@ pub struct WatchRecord {
 #[derive(Clone, Debug, Default)]
 pub struct LedgerRecords {
     /// Proposals, in the order sent.
-    pub asked: Vec<ProposalRecord>,
+    pub proposals: Vec<ProposalRecord>,
     /// Authorization results of reads and watches.
-    pub looked: Vec<AccessRecord>,
+    pub accesses: Vec<AccessRecord>,
     /// Watch deliveries.
-    pub heard: Vec<WatchRecord>,
+    pub deliveries: Vec<WatchRecord>,
     /// Settings changes, in the order sent.
     pub tuned: Vec<ChangeRecord>,
     /// Settings reads.
@@ -103,18 +103,18 @@ impl Ledger {
     /// Records a proposal before it is sent and returns the record's index.
     pub fn begin_proposal(&self, request: RequestId, principal: Principal) -> usize {
         let mut records = self.records();
-        records.asked.push(ProposalRecord {
+        records.proposals.push(ProposalRecord {
             request,
             principal,
-            told: None,
+            result: None,
         });
-        records.asked.len() - 1
+        records.proposals.len() - 1
     }
 
     /// Records the result of a proposal.
     pub fn finish_proposal(&self, index: usize, result: AuthResult) {
-        if let Some(record) = self.records().asked.get_mut(index) {
-            record.told = Some(result);
+        if let Some(record) = self.records().proposals.get_mut(index) {
+            record.result = Some(result);
         }
     }
 }

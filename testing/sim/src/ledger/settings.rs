@@ -32,7 +32,7 @@ pub struct ChangeRecord {
     /// Whether no other request carries an identical command.
     pub is_single: bool,
     /// The result, if a response arrived.
-    pub told: Option<ChangeResult>,
+    pub result: Option<ChangeResult>,
 }
 
 /// A linearizable read of the settings.
@@ -59,7 +59,7 @@ impl Ledger {
             command,
             request,
             is_single: is_unique,
-            told: None,
+            result: None,
         });
         records.tuned.len() - 1
     }
@@ -67,7 +67,7 @@ impl Ledger {
     /// Records the result of a settings change.
     pub fn finish_change(&self, index: usize, result: ChangeResult) {
         if let Some(record) = self.records().tuned.get_mut(index) {
-            record.told = Some(result);
+            record.result = Some(result);
         }
     }
 }
@@ -92,7 +92,7 @@ impl Findings {
                 record.command, first.index, second.index
             ));
         }
-        let Some(result) = record.told else { return };
+        let Some(result) = record.result else { return };
         let matches_result = |entry: &&&LoggedChange| match result {
             Ok(version) => entry.result == Ok(version.0),
             Err(code) => entry.result == Err(code),
@@ -209,7 +209,7 @@ mod tests {
                 command: change(expected, mib << 20),
                 request: None,
                 is_single: true,
-                told: Some(result),
+                result: Some(result),
             }],
             ..LedgerRecords::default()
         }

@@ -397,7 +397,7 @@ impl Net {
             node.filter(|_node| alive && !refused)
         };
         let Some(node) = node else {
-            return Err(TransportError::NobodyListens {
+            return Err(TransportError::ConnectionRefused {
                 reason: "connection refused".to_owned(),
             });
         };

@@ -42,7 +42,7 @@ impl Operator {
         let Some(node) = self.world.leader().and_then(|host| self.world.node(host)) else {
             return false;
         };
-        let membership = node.status().standing.membership;
+        let membership = node.status().leader_state.membership;
         let ids = membership.members.keys().copied();
         let (voters, learners): (Vec<_>, Vec<_>) = ids.partition(|id| membership.is_voter(*id));
         let (candidates, kind) = match voters.len().cmp(&count) {

@@ -56,7 +56,7 @@ pub(super) fn with_users(plan: Plan) -> Plan {
 fn with_quota(plan: Plan) -> Plan {
     let mut plan = plan.with_quota(64 * 1024);
     plan.knobs.snapshot_log_bytes = 4 * 1024;
-    plan.knobs.recent_bytes = 16 * 1024;
+    plan.knobs.write_buffer_bytes = 16 * 1024;
     plan.mix.pause = Duration::from_millis(30);
     plan.mix.reads_percent = 25;
     plan.mix.deletes_percent = 15;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::Scenario;
-use super::auth_quota;
 use super::template::Template;
+use super::{Scenario, auth_quota};
 use crate::nemesis::Kind::{
     self, Bulk, Burst, Compact, Crash, CrashAll, Isolate, Kill, KillAll, KillLoop, OneWay, Pair,
     Pause, PauseAll, SlowDisk, Split, Stop, StuckDisk, TornWrite, Transfer,
@@ -81,7 +80,7 @@ fn small_limits(mut plan: Plan) -> Plan {
     plan.knobs.snapshot_log_bytes = 4 * 1024;
     plan.knobs.keep_entries = 4;
     plan.knobs.keep_bytes = 1024;
-    plan.knobs.recent_bytes = 32 * 1024;
+    plan.knobs.write_buffer_bytes = 32 * 1024;
     plan.knobs.block_bytes = 256;
     plan.knobs.cache_bytes = 4 * 1024;
     plan.mix.value_bytes_max = 600;

@@ -19,7 +19,6 @@ mod auth_quota;
 mod changes;
 mod deferred_syncs;
 mod disks;
-mod drills;
 mod etcd_bugs;
 mod gryadka;
 mod learners;
@@ -27,6 +26,7 @@ mod locks;
 mod partial_failures;
 mod renewals;
 mod repair;
+mod scripted;
 mod segments;
 mod settings;
 mod split_reads;
@@ -67,7 +67,7 @@ pub fn all() -> Vec<Scenario> {
     all.push(partial_failures::scenario());
     all.push(learners::scenario());
     all.push(unequal_links::scenario());
-    all.extend(drills::all());
+    all.extend(scripted::all());
     all
 }
 
@@ -91,8 +91,8 @@ mod tests {
             let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
             assert_eq!(one.strikes, two.strikes);
             assert_eq!(one.scenario, scenario.name);
-            let is_drill = drills::all().iter().any(|it| it.name == scenario.name);
-            assert_eq!(one.strikes.is_empty(), is_drill, "{}", scenario.name);
+            let is_scripted = scripted::all().iter().any(|it| it.name == scenario.name);
+            assert_eq!(one.strikes.is_empty(), is_scripted, "{}", scenario.name);
         }
     }
 }

@@ -31,7 +31,7 @@ fn plan(seed: u64) -> Plan {
     plan.nodes = if seed.is_multiple_of(4) { 5 } else { 3 };
     plan.knobs.snapshot_log_bytes = 12_000;
     plan.knobs.block_bytes = 512;
-    plan.knobs.recent_bytes = 4 * 1024;
+    plan.knobs.write_buffer_bytes = 4 * 1024;
     if seed.is_multiple_of(3) {
         // Reads then find some of the damage before a scrub does.
         plan.knobs.cache_bytes = 4 * 1024;

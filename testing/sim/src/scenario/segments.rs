@@ -31,7 +31,7 @@ pub(super) fn scenario() -> Scenario {
 fn plan(seed: u64) -> Plan {
     let mut plan = TEMPLATE.plan(seed);
     plan.knobs.block_bytes = 256;
-    plan.knobs.recent_bytes = 32 * 1024;
+    plan.knobs.write_buffer_bytes = 32 * 1024;
     plan.knobs.cache_bytes = 4 * 1024;
     plan.mix.rough = true;
     plan.mix.value_bytes_max = 1_500;

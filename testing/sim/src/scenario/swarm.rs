@@ -151,7 +151,7 @@ fn knobs(rng: &mut StdRng, seed: u64) -> Knobs {
         keep_entries: [0, 8, 64, 1000][rng.random_range(0..4)],
         keep_bytes: [1, 8, 64][rng.random_range(0..3)] * 1024,
         tail_bytes: [1, 32, 1024][rng.random_range(0..3)] * 1024,
-        recent_bytes: [32, 256, 4096][rng.random_range(0..3)] * 1024,
+        write_buffer_bytes: [32, 256, 4096][rng.random_range(0..3)] * 1024,
         block_bytes: [256, 256, 1024, 4096, 65_536][rng.random_range(0..5)],
         cache_bytes: [4, 64, 1024][rng.random_range(0..3)] * 1024,
         proposals: [16, 64, 1024][rng.random_range(0..3)],

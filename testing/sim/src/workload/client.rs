@@ -216,7 +216,7 @@ impl Client {
         let sequence = next.sequence - 1;
         let used = RequestId {
             sequence,
-            answered_below: sequence,
+            acknowledged_below: sequence,
             ..next
         };
         if let Some((previous, id)) = self.answered.replace((call, used)) {
@@ -267,7 +267,7 @@ impl Client {
         if let Some(session) = &mut self.session {
             // This sequence number is never retried again.
             session.sequence += 1;
-            session.answered_below = session.sequence;
+            session.acknowledged_below = session.sequence;
         }
         (result, may_be_applied)
     }
@@ -449,13 +449,13 @@ impl Client {
             Err(ErrorCode::Compacted | ErrorCode::FutureRevision) => Ok(()),
             other => other.map(drop),
         };
-        ledger.records().looked.push(AccessRecord {
+        ledger.records().accesses.push(AccessRecord {
             what: "a read",
             principal,
             keys,
             from,
             upto: applied(node),
-            told: status,
+            result: status,
         });
     }
 
@@ -492,8 +492,8 @@ pub(super) fn new_session(node: &Node, rng: &mut StdRng) -> RequestId {
     RequestId {
         client: rng.random(),
         sequence: 1,
-        answered_below: 1,
-        born: node.status().applied.map_or(LogIndex(0), |id| id.index),
+        acknowledged_below: 1,
+        start_index: node.status().applied.map_or(LogIndex(0), |id| id.index),
     }
 }
 

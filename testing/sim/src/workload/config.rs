@@ -162,7 +162,7 @@ impl ConfigClient {
         let Some(leader) = world.leader().and_then(|host| world.node(host)) else {
             return false;
         };
-        let membership = leader.status().standing.membership;
+        let membership = leader.status().leader_state.membership;
         let desired = leader.settings().node_type(id);
         !membership.is_joint() && membership.is_voter(id) && desired == Some(NodeType::Voter)
     }
@@ -197,7 +197,7 @@ impl ConfigClient {
             return;
         };
         let request = new_session(node, &mut self.rng);
-        let is_user = self.clients.shared.mix.wardens > 0 && self.rng.random_bool(0.2);
+        let is_user = self.clients.shared.mix.auth_admins > 0 && self.rng.random_bool(0.2);
         let principal = if is_user {
             Login::new(auth_admin::random_user(&mut self.rng)).principal(node)
         } else {
@@ -362,7 +362,7 @@ impl ConfigClient {
 pub(super) fn pending_setting(node: &Node, election_timeout: Duration) -> Option<String> {
     let settings = node.settings();
     let status = node.status();
-    let membership = &status.standing.membership;
+    let membership = &status.leader_state.membership;
     for (owner, setting) in settings.iter() {
         let Some(owner) = owner else { continue };
         let Some(member) = membership.members.get(&owner) else {

@@ -52,7 +52,7 @@ impl LockClient for Proposer {
     async fn release(&mut self, worker: &mut Worker, grant: &Grant) {
         if let Some((_host, node)) = self.clients.random_node(&mut worker.rng) {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            let resigned = node.resign(&Principal::Nobody, &grant.key, grant.token, deadline);
+            let resigned = node.resign(&Principal::Anonymous, &grant.key, grant.token, deadline);
             let _ignored = resigned.await;
         }
     }
@@ -60,7 +60,7 @@ impl LockClient for Proposer {
 
 pub(super) fn request(name: &'static [u8], lease: i64) -> Claim {
     Claim {
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         name: name.into(),
         lease: ClaimLease::Named(lease),
         kind: ClaimKind::Lock,

@@ -126,7 +126,7 @@ async fn check_liveness(clients: &Clients) -> Result<()> {
 async fn propose(node: &Node, command: Command) -> Result<()> {
     let proposal = Proposal {
         request: None,
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         command,
     };
     let deadline = Instant::now() + REQUEST_TIMEOUT;

@@ -37,7 +37,7 @@ impl Login {
         }
         match &self.token {
             Some(identity) => Principal::User(identity.clone()),
-            None => Principal::Nobody,
+            None => Principal::Anonymous,
         }
     }
 

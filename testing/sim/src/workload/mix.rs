@@ -40,9 +40,9 @@ pub struct Mix {
     pub lockers: u32,
     /// The number of clients that change users, roles and permissions. If nonzero, most key-value
     /// clients and watchers authenticate as users.
-    pub wardens: u32,
+    pub auth_admins: u32,
     /// The number of clients that change settings.
-    pub tuners: u32,
+    pub settings_admins: u32,
     /// Whether padding is incompressible, so that it counts against the quota.
     pub rough: bool,
     /// The watch workload.
@@ -64,8 +64,8 @@ impl Default for Mix {
             lie: false,
             tenants: 1,
             lockers: 0,
-            wardens: 0,
-            tuners: 0,
+            auth_admins: 0,
+            settings_admins: 0,
             rough: false,
             watching: WatchMix::default(),
             doors: None,

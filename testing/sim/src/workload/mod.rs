@@ -148,10 +148,10 @@ impl Clients {
     /// Returns a principal that passes all permission checks. It is anonymous in runs without
     /// users.
     fn unrestricted_principal(&self) -> Principal {
-        if self.shared.mix.wardens > 0 {
+        if self.shared.mix.auth_admins > 0 {
             Principal::Node
         } else {
-            Principal::Nobody
+            Principal::Anonymous
         }
     }
 
@@ -186,7 +186,7 @@ impl Clients {
         let mut client = self.client(true);
         let mut rng = StdRng::seed_from_u64(self.shared.world.random());
         client.set_idempotent(rng.random_range(0..3) < 2);
-        let is_user = self.shared.mix.wardens > 0 && rng.random_range(0..10) < 8;
+        let is_user = self.shared.mix.auth_admins > 0 && rng.random_range(0..10) < 8;
         if is_user {
             client.set_login(Login::new(auth_admin::random_user(&mut rng)));
         }

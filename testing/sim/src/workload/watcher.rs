@@ -199,7 +199,7 @@ impl Watcher {
             uses_header: rng.random_bool(0.5),
             cancel_at: Instant::now() + lifetime,
             state: State::Pending,
-            login: (mix.wardens > 0 && rng.random_range(0..10) < 7)
+            login: (mix.auth_admins > 0 && rng.random_range(0..10) < 7)
                 .then(|| Login::new(auth_admin::random_user(rng))),
             principal: Principal::Node,
             created_at: LogIndex(0),
@@ -466,13 +466,13 @@ impl Watcher {
     /// Records a watch's authorization result in the ledger.
     fn record_access(&self, watch: &Watch, from: LogIndex, upto: LogIndex, result: AuthResult) {
         if let (Some(ledger), Some(_)) = (self.clients.ledger(), &watch.login) {
-            ledger.records().looked.push(AccessRecord {
+            ledger.records().accesses.push(AccessRecord {
                 what: "a watch",
                 principal: watch.principal.clone(),
                 keys: watch.options.keys.clone(),
                 from,
                 upto,
-                told: result,
+                result: result,
             });
         }
     }
@@ -490,7 +490,7 @@ impl Watcher {
                 .iter()
                 .filter(|event| !event.record.meta.is_tombstone());
             let values = written.map(|event| event.record.value.clone());
-            ledger.records().heard.push(WatchRecord {
+            ledger.records().deliveries.push(WatchRecord {
                 principal: watch.principal.clone(),
                 keys: watch.options.keys.clone(),
                 made: watch.created_at,

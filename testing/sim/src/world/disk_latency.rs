@@ -185,7 +185,7 @@ struct SlowExecutors {
 }
 
 impl Executors for SlowExecutors {
-    fn lane(&self, name: &'static str) -> Executor {
+    fn executor(&self, name: &'static str) -> Executor {
         let (tx, mut rx) = mpsc::channel::<Job>(JOBS_MAX);
         let latency = self.latency.clone();
         tokio::spawn(async move {
@@ -228,7 +228,7 @@ mod tests {
         let latencies = async |has_other_jobs: bool| {
             let latency = DiskLatency::new(1);
             latency.slow(Duration::ZERO, Duration::from_secs(1));
-            let [log, other] = ["log", "other"].map(|name| latency.executors().lane(name));
+            let [log, other] = ["log", "other"].map(|name| latency.executors().executor(name));
             let mut latencies = Vec::new();
             for _ in 0..8 {
                 if has_other_jobs {

@@ -281,7 +281,7 @@ impl World {
             let env = Env {
                 transport: self.net.transport(&host.address, generation),
                 disk: Arc::new(host.disk.clone()),
-                lanes: host.latency.executors(),
+                executors: host.latency.executors(),
                 clock: Arc::new(host.clock.clone()),
                 engine: host.engines.clone(),
                 seed,
@@ -420,7 +420,7 @@ impl World {
         let stays_learner = is_demoted || self.state().hosts[index].is_replica;
         match last {
             Some(JoinProgress::Voter) => Ok(()),
-            Some(JoinProgress::Waits) if stays_learner => Ok(()),
+            Some(JoinProgress::AwaitingPromotion) if stays_awaiting_promotion => Ok(()),
             _ => Err(NodeError::ShuttingDown),
         }
     }
@@ -611,7 +611,7 @@ impl World {
         let state = self.state();
         state.hosts.iter().position(|host| {
             host.node.as_ref().is_some_and(|node| {
-                let leader_state = node.status().standing;
+                let leader_state = node.status().leader_state;
                 leader_state.role == Role::Leader && leader_state.quorum
             })
         })

@@ -73,7 +73,7 @@ fn voter_that_has_not_recovered_does_not_count() {
         fill(&nodes[0], 20, 1024).await;
         world.disk_latency(0).stall_executor("read");
         let late = world.start(2).await;
-        wait_for("it has a leader", || late.status().standing.quorum).await;
+        wait_for("it has a leader", || late.status().leader_state.quorum).await;
         assert_eq!(late.may_stop(&[world.id(1)], soon()).await, Ok(false));
         assert_eq!(late.may_stop(&[world.id(2)], soon()).await, Ok(true));
         assert!(!late.is_recovered());

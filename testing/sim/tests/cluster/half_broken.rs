@@ -14,7 +14,7 @@ fn seconds(count: u64) -> Instant {
 }
 
 fn term(node: &Node) -> u64 {
-    node.status().standing.term.0
+    node.status().leader_state.term.0
 }
 
 /// Returns a cluster in which followers commit.

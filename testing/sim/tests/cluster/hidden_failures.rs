@@ -16,7 +16,7 @@ fn job_panic_fails_run_unless_process_exited() {
     run(80, async |world| {
         for has_exited in [true, false] {
             let latency = DiskLatency::new(1);
-            let executor = latency.executors().lane("log");
+            let executor = latency.executors().executor("log");
             executor.submit(|| panic!("test panic")).unwrap();
             if has_exited {
                 latency.shut_down();

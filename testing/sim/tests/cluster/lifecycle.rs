@@ -18,8 +18,8 @@ fn single_node_bootstraps_and_accepts_writes() {
         let pairs = read_all(&node).await;
         assert_eq!(pairs.get("a".as_bytes()), Some(&Bytes::from_static(b"1")));
         let status = node.status();
-        assert_eq!(status.standing.role, Role::Leader);
-        assert_eq!(status.standing.membership.members.len(), 1);
+        assert_eq!(status.leader_state.role, Role::Leader);
+        assert_eq!(status.leader_state.membership.members.len(), 1);
     });
 }
 
@@ -84,8 +84,8 @@ fn retry_through_another_node_is_applied_once() {
         let request = RequestId {
             client: 7,
             sequence: 1,
-            answered_below: 1,
-            born: LogIndex(nodes[0].status().applied.unwrap().index.0),
+            acknowledged_below: 1,
+            start_index: LogIndex(nodes[0].status().applied.unwrap().index.0),
         };
         let first = nodes[0].submit(put("k", "once", Some(request)), soon());
         let (_header, first) = first.await.unwrap();
@@ -286,7 +286,7 @@ fn one_broken_link_moves_leadership_once_to_the_third_node() {
     run(11, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.wait_leader().await;
-        let term = nodes[leader].status().standing.term;
+        let term = nodes[leader].status().leader_state.term;
         let addresses = world.addresses();
         let follower = (leader + 1) % 3;
         world.net.refuse(&addresses[follower], &addresses[leader]);
@@ -298,9 +298,9 @@ fn one_broken_link_moves_leadership_once_to_the_third_node() {
         world.net.heal();
         world.settle().await;
         for node in &nodes {
-            let standing = node.status().standing;
-            assert_eq!(standing.term.0, term.0 + 1);
-            assert_eq!(standing.leader, Some(world.id((leader + 2) % 3)));
+            let leader_state = node.status().leader_state;
+            assert_eq!(leader_state.term.0, term.0 + 1);
+            assert_eq!(leader_state.leader, Some(world.id((leader + 2) % 3)));
         }
     });
 }

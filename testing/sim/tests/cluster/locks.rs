@@ -11,7 +11,7 @@ use crate::support::*;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 
 async fn enqueue(node: &Node, lease: i64, within: Option<Duration>) -> PendingClaim {
-    enqueue_as(Principal::Nobody, node, lease, within).await
+    enqueue_as(Principal::Anonymous, node, lease, within).await
 }
 
 async fn enqueue_as(
@@ -75,7 +75,7 @@ fn isolated_waiter_acquires_lock_only_after_healing() {
         let first = first.wait().await.unwrap();
         let second = enqueue(&nodes[isolated], 2, None).await;
         isolate(&world, isolated);
-        let release = nodes[healthy].resign(&Principal::Nobody, &first.key, first.token, soon());
+        let release = nodes[healthy].resign(&Principal::Anonymous, &first.key, first.token, soon());
         release.await.unwrap();
         let mut second = std::pin::pin!(second.wait());
         assert!(timeout(LOCK_TIMEOUT, &mut second).await.is_err());
@@ -151,7 +151,7 @@ fn only_the_leader_hands_a_lock_over_without_a_round_trip() {
         );
         sleep(Duration::from_secs(1)).await;
         nodes[0]
-            .resign(&Principal::Nobody, &first.key, first.token, soon())
+            .resign(&Principal::Anonymous, &first.key, first.token, soon())
             .await
             .unwrap();
         let second = timeout(Duration::from_millis(20), second.wait())
@@ -164,7 +164,7 @@ fn only_the_leader_hands_a_lock_over_without_a_round_trip() {
             to: world.address(0),
         });
         nodes[0]
-            .resign(&Principal::Nobody, &second.key, second.token, soon())
+            .resign(&Principal::Anonymous, &second.key, second.token, soon())
             .await
             .unwrap();
         assert!(timeout(Duration::from_secs(1), third.wait()).await.is_err());

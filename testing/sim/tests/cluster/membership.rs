@@ -35,7 +35,7 @@ fn wiped_node_replaces_its_old_member_under_new_id() {
         }
         assert_ne!(world.id(wiped), old);
         world.settle().await;
-        let membership = peer.status().standing.membership;
+        let membership = peer.status().leader_state.membership;
         assert!(!membership.members.contains_key(&old), "the old ID remains");
         assert_eq!(membership.members.len(), 3);
         assert!(membership.is_voter(world.id(wiped)));
@@ -79,7 +79,7 @@ fn node_removed_while_joining_stays_removed() {
             }
         };
         assert_eq!(rejected.code(), ErrorCode::NodeRemoved);
-        let membership = leader.status().standing.membership;
+        let membership = leader.status().leader_state.membership;
         assert!(!membership.members.contains_key(&id));
     });
 }
@@ -112,7 +112,7 @@ fn name_change_reaches_membership() {
         nodes[1].set_own_name("other");
         let id = world.id(1);
         until("the cluster knows the name", || {
-            let membership = nodes[0].status().standing.membership;
+            let membership = nodes[0].status().leader_state.membership;
             (membership.members.get(&id)?.name == "other").then_some(())
         })
         .await;
@@ -234,9 +234,9 @@ fn member_removed_while_down_stops_after_restart() {
         nodes[leader].remove_member(id, soon()).await.unwrap();
         let restarted = world.start(removed).await;
         assert_eq!(wait_stopped(&restarted).await, StopReason::Removed);
-        let term = nodes[leader].status().standing.term;
+        let term = nodes[leader].status().leader_state.term;
         write(&nodes[leader], "k", "v").await.unwrap();
-        assert_eq!(nodes[leader].status().standing.term, term);
+        assert_eq!(nodes[leader].status().leader_state.term, term);
     });
 }
 
@@ -251,7 +251,7 @@ fn moved_member_announces_new_address() {
         let id = world.id(moved);
         let other = nodes[(moved + 1) % 3].clone();
         wait_for("the new address is known", || {
-            let membership = other.status().standing.membership;
+            let membership = other.status().leader_state.membership;
             membership.members[&id].peer_address == "elsewhere:1"
         })
         .await;

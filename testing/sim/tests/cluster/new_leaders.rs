@@ -32,7 +32,7 @@ fn removal_waits_for_a_late_member() {
 fn addition_waits_for_a_late_member() {
     run(2, async |world| {
         let leader = elect(&world).await;
-        let added = leader.reserve_member(&Principal::Nobody, "x:1".into(), false, soon());
+        let added = leader.reserve_member(&Principal::Anonymous, "x:1".into(), false, soon());
         let added = added.await.unwrap();
         assert!(leader.roster().reserved.contains_key(&added));
     });

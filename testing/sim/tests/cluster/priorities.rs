@@ -21,7 +21,7 @@ async fn leads_within(world: &World, host: usize, limit: Duration) -> bool {
 }
 
 fn term(node: &Node) -> u64 {
-    node.status().standing.term.0
+    node.status().leader_state.term.0
 }
 
 #[test]

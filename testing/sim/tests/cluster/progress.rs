@@ -77,7 +77,7 @@ fn check_partition(seed: u64, size: usize, fault: Fault, cuts: &[(usize, usize)]
         let mut leaders = 0;
         for (host, node) in nodes.iter().enumerate() {
             let served = serves(node, ATTEMPT).await;
-            let status = node.status().standing;
+            let status = node.status().leader_state;
             let reported = (status.quorum, status.leader.is_some());
             assert_eq!(reported, (served, served), "{case}: status of node {host}");
             leaders += usize::from(status.role == Role::Leader);
@@ -139,10 +139,10 @@ fn slow_links_serve_requests_and_elect_a_leader() {
             world
                 .net
                 .add_round_trip(Duration::from_millis(round_trip_ms));
-            let term = nodes[0].status().standing.term;
+            let term = nodes[0].status().leader_state.term;
             for _ in 0..100 {
                 sleep(Duration::from_millis(47)).await;
-                assert!(nodes.iter().all(|node| node.status().standing.quorum));
+                assert!(nodes.iter().all(|node| node.status().leader_state.quorum));
             }
             let all_serve = async |timeout| {
                 let running = world.running();
@@ -152,7 +152,7 @@ fn slow_links_serve_requests_and_elect_a_leader() {
             for _ in 0..5 {
                 all_serve(RECOVERY_MAX).await;
             }
-            assert_eq!(nodes[0].status().standing.term, term);
+            assert_eq!(nodes[0].status().leader_state.term, term);
             world.crash(0).await;
             sleep(RECOVERY_MAX).await;
             all_serve(2 * RECOVERY_MAX).await;
@@ -188,13 +188,13 @@ fn losing_and_regaining_a_follower_causes_no_election() {
     for seed in 0..8 {
         run(seed, async |world| {
             let nodes = cluster(&world, 3).await;
-            let term = nodes[0].status().standing.term;
+            let term = nodes[0].status().leader_state.term;
             world.net.add_round_trip(Duration::from_millis(seed * 40));
             world.crash(2).await;
             sleep(Duration::from_millis(3000 + world.random() % 2000)).await;
             world.start(2).await;
             sleep(Duration::from_secs(5)).await;
-            assert_eq!(nodes[0].status().standing.term, term, "seed {seed}");
+            assert_eq!(nodes[0].status().leader_state.term, term, "seed {seed}");
         });
     }
 }
@@ -203,12 +203,12 @@ fn losing_and_regaining_a_follower_causes_no_election() {
 fn transfer_to_an_unresponsive_follower_keeps_the_leader() {
     run(1, async |world| {
         let nodes = cluster(&world, 3).await;
-        let term = nodes[0].status().standing.term;
+        let term = nodes[0].status().leader_state.term;
         world.pause(1);
         let transfer = nodes[0].transfer_leader(Some(world.id(1)), soon());
         assert!(transfer.await.is_err());
         write(&nodes[0], "k", "v").await.unwrap();
-        assert_eq!(nodes[0].status().standing.term, term);
+        assert_eq!(nodes[0].status().leader_state.term, term);
     });
 }
 
@@ -230,7 +230,7 @@ fn leader_checks_the_term_in_a_read_index_request() {
             };
             let (mut ours, theirs) = Duplex::pair();
             nodes[0].accept(&hello, theirs).unwrap();
-            let term = (follower.standing.term.0 as i8 + term_offset) as u8;
+            let term = (follower.leader_state.term.0 as i8 + term_offset) as u8;
             // Request 1 of kind 5 (read index), whose body names the term.
             let request = Bytes::from(vec![1, 8, 1, 16, 5, 26, 3, 1, 8, term]);
             ours.tx.send(request).await.unwrap();

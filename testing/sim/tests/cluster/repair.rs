@@ -59,7 +59,7 @@ fn member_that_lost_entries_rejoins_under_a_new_id_with_its_settings() {
             roll_back(&world, &nodes[0]).await;
             let status = supervise_replacement(&world, &nodes[0]).await.status();
             assert_eq!(
-                (status.standing.role, &*status.member.name),
+                (status.leader_state.role, &*status.member.name),
                 (role, "renamed")
             );
         });

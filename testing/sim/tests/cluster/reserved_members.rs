@@ -5,7 +5,7 @@ use hstore_node::JoinProgress;
 use crate::support::*;
 
 async fn reserve(node: &Node, address: String, learner: bool) -> Result<NodeId, NodeError> {
-    node.reserve_member(&Principal::Nobody, address, learner, soon())
+    node.reserve_member(&Principal::Anonymous, address, learner, soon())
         .await
 }
 
@@ -60,7 +60,10 @@ fn learner_votes_only_after_promotion() {
             .await
             .unwrap();
         let (node, last) = join(&world, host, &nodes[other]).await;
-        assert_eq!((world.id(host), last), (id, Some(JoinProgress::Waits)));
+        assert_eq!(
+            (world.id(host), last),
+            (id, Some(JoinProgress::AwaitingPromotion))
+        );
         assert!(node.is_learner() && !nodes[other].is_learner());
         // The node is still a learner after a restart.
         world.crash(host).await;

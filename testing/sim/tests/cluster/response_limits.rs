@@ -9,7 +9,7 @@ use hstore_sim::world::{run, soon, write};
 #[test]
 fn oversized_history_reports_the_response_limit() {
     run(1, async |world| {
-        world.configure(|config| config.answer_bytes_max.one = 4096);
+        world.configure(|config| config.response_limits.single = 4096);
         let node = &world.cluster(1).await[0];
         for _ in 0..10 {
             write(node, "k", &"v".repeat(1000)).await.unwrap();

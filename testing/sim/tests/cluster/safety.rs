@@ -96,7 +96,7 @@ fn minority_rejects_writes_with_no_quorum() {
             let isolated = (leader + usize::from(!isolate_leader)) % 3;
             isolate(&world, isolated);
             wait_for("the node reports no quorum", || {
-                !nodes[isolated].status().standing.quorum
+                !nodes[isolated].status().leader_state.quorum
             })
             .await;
             let deadline = Instant::now() + Duration::from_secs(2);
@@ -112,11 +112,11 @@ fn minority_rejects_writes_with_no_quorum() {
             // The majority makes progress, and the isolated node rejoins without an election.
             let majority = &nodes[(isolated + 1) % 3];
             write(majority, "k", "kept").await.unwrap();
-            let term = majority.status().standing.term;
+            let term = majority.status().leader_state.term;
             world.net.heal();
             world.settle().await;
             assert_eq!(
-                majority.status().standing.term,
+                majority.status().leader_state.term,
                 term,
                 "rejoining caused an election"
             );
@@ -241,7 +241,7 @@ fn retried_request_is_applied_once_across_leader_crash() {
             let nodes = world.cluster(3).await;
             let leader = world.wait_leader().await;
             let follower = nodes[(leader + 1) % 3].clone();
-            let born = follower.status().applied.unwrap().index;
+            let start_index = follower.status().applied.unwrap().index;
             let requests: Vec<_> = (1..=20)
                 .map(|sequence| {
                     let follower = follower.clone();
@@ -249,8 +249,8 @@ fn retried_request_is_applied_once_across_leader_crash() {
                         let request = RequestId {
                             client: 9,
                             sequence,
-                            answered_below: 1,
-                            born,
+                            acknowledged_below: 1,
+                            start_index,
                         };
                         let proposal = put(&format!("k{sequence}"), "v", Some(request));
                         follower.submit(proposal, soon()).await

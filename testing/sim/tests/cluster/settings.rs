@@ -89,7 +89,7 @@ fn next_leader_completes_pending_demotion() {
         world.crash(leader).await;
         let voters = |world: &World| {
             let node = world.running().pop()?;
-            let membership = node.status().standing.membership;
+            let membership = node.status().leader_state.membership;
             (!membership.is_joint()).then(|| membership.voters[0].clone())
         };
         // The demotion must wait while another voter is down.
@@ -134,11 +134,11 @@ fn elected_learner_hands_over_to_a_voter() {
         }
         assert_eq!(world.wait_leader().await, 2);
         let learner = world.node(2).unwrap();
-        let term = learner.status().standing.term;
+        let term = learner.status().leader_state.term;
         sleep(Duration::from_secs(10)).await;
         write(&learner, "k", "v").await.unwrap();
         assert_eq!(
-            learner.status().standing.term,
+            learner.status().leader_state.term,
             term,
             "no voter can lead yet"
         );
@@ -191,7 +191,11 @@ fn name_setting_overrides_startup_name() {
         let nodes = world.cluster(3).await;
         rename(&nodes[0], world.id(2), "alpha").await;
         let id = world.id(2);
-        let name = |node: &Node| node.status().standing.membership.members[&id].name.clone();
+        let name = |node: &Node| {
+            node.status().leader_state.membership.members[&id]
+                .name
+                .clone()
+        };
         wait_for("all nodes have the new name", || {
             nodes.iter().all(|node| name(node) == "alpha")
         })
@@ -218,7 +222,7 @@ fn members_swap_names_in_one_change() {
     run(3389, async |world| {
         let nodes = world.cluster(3).await;
         let names = |node: &Node| -> Vec<String> {
-            let members = node.status().standing.membership.members;
+            let members = node.status().leader_state.membership.members;
             let ids = (0..3).map(|host| world.id(host));
             ids.map(|id| members[&id].name.clone()).collect()
         };
@@ -280,9 +284,9 @@ fn heartbeat_setting_applies_to_every_leader() {
         let again = heartbeats(&world).await;
         assert!(again < 2 * baseline, "{again} after {baseline}");
         // Restoring the interval causes no election.
-        let before = peer.status().standing.term;
+        let before = peer.status().leader_state.term;
         sleep(Duration::from_secs(20)).await;
-        assert_eq!(peer.status().standing.term, before);
+        assert_eq!(peer.status().leader_state.term, before);
     });
 }
 
@@ -312,7 +316,7 @@ fn wiped_node_replaces_its_renamed_member() {
         same_settings(&world).await;
         world.join(wiped, &peer).await;
         world.settle().await;
-        let membership = peer.status().standing.membership;
+        let membership = peer.status().leader_state.membership;
         assert!(!membership.members.contains_key(&old), "the old ID remains");
         assert_eq!(membership.members.len(), 3);
     });

@@ -59,7 +59,7 @@ fn replaced_leader_serves_no_stale_read_within_its_lease() {
         let nodes = cluster(&world, 3).await;
         isolate(&world, 0);
         while write(&nodes[1], "k", "v").await.is_err() {}
-        assert!(nodes[0].status().standing.quorum);
+        assert!(nodes[0].status().leader_state.quorum);
         assert!(
             read(&nodes[0], Consistency::Linearizable, Duration::from_secs(2))
                 .await
@@ -137,10 +137,10 @@ fn pause_of_all_members_beyond_the_election_timeout_keeps_the_leader() {
     for seed in 0..4 {
         run(seed, async |world| {
             let nodes = cluster(&world, 3).await;
-            let term = nodes[0].status().standing.term;
+            let term = nodes[0].status().leader_state.term;
             tokio::join!(freeze(&world, &[0], 3020), freeze(&world, &[1, 2], 3000));
             sleep(Duration::from_secs(2)).await;
-            assert_eq!(nodes[0].status().standing.term, term, "seed {seed}");
+            assert_eq!(nodes[0].status().leader_state.term, term, "seed {seed}");
         });
     }
 }

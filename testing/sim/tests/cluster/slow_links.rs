@@ -69,12 +69,12 @@ fn stalled_connection_to_a_distant_voter_is_not_a_partition_until_it_lasts() {
             .net
             .set_link(&world.address(2), LinkSpec { round_trip, ..LINK });
         sleep(Duration::from_secs(5)).await;
-        let term = nodes[0].status().standing.term;
+        let term = nodes[0].status().leader_state.term;
         world.net.cut(&world.address(0), &[&world.address(2)]);
         sleep(Duration::from_secs(4)).await;
-        assert_eq!(nodes[0].status().standing.term, term);
+        assert_eq!(nodes[0].status().leader_state.term, term);
         wait_for("the connected voter leads", || {
-            nodes[0].status().standing.leader == Some(world.id(1))
+            nodes[0].status().leader_state.leader == Some(world.id(1))
         })
         .await;
     });

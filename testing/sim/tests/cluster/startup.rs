@@ -22,7 +22,7 @@ fn bootstrap_resumes_after_power_loss() {
             let node = world.start(host).await;
             world.wait_leader().await;
             write(&node, "k", "v").await.unwrap();
-            let members = node.status().standing.membership.members;
+            let members = node.status().leader_state.membership.members;
             assert_eq!(members.len(), 1);
             let disk = world.disk(host);
             wait_for("the bootstrap is complete", || {

@@ -46,7 +46,7 @@ fn demotion_does_not_count_a_voter_that_has_just_stopped() {
         async |world, leader| {
             let learner = SettingValue::Type(NodeType::Learner);
             let change = unconditional(vec![SettingChange::set(Some(world.id(2)), learner)]);
-            let changed = leader.change_settings(&Principal::Nobody, change, soon());
+            let changed = leader.change_settings(&Principal::Anonymous, change, soon());
             changed.await.map(drop)
         },
         ErrorCode::ClusterUnhealthy,
@@ -58,7 +58,7 @@ fn addition_does_not_count_a_voter_that_has_just_stopped() {
     assert_rejected(
         three_voters,
         async |_world, leader| {
-            let added = leader.reserve_member(&Principal::Nobody, "x:1".into(), false, soon());
+            let added = leader.reserve_member(&Principal::Anonymous, "x:1".into(), false, soon());
             added.await.map(drop)
         },
         ErrorCode::ClusterUnhealthy,

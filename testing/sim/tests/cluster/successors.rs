@@ -30,7 +30,7 @@ fn slow_or_stopping_leader_skips_a_voter_that_reaches_no_other() {
     for is_stop in [false, true] {
         run(1, async |world| {
             let nodes = cluster(&world, 5).await;
-            let term = nodes[0].status().standing.term;
+            let term = nodes[0].status().leader_state.term;
             // With equal logs, the last node has priority.
             cut(&world, &[(4, 1), (4, 2), (4, 3)]);
             sleep(DETECTION).await;
@@ -41,8 +41,12 @@ fn slow_or_stopping_leader_skips_a_voter_that_reaches_no_other() {
                 slow_down_leader(&world, &nodes[0]).await;
             }
             assert_eq!(next_leader(&world).await, 3);
-            assert_eq!(nodes[3].status().standing.term.0, term.0 + 1);
-            assert_eq!(nodes[4].status().standing.term, term, "it has campaigned");
+            assert_eq!(nodes[3].status().leader_state.term.0, term.0 + 1);
+            assert_eq!(
+                nodes[4].status().leader_state.term,
+                term,
+                "it has campaigned"
+            );
         });
     }
 }
@@ -66,12 +70,12 @@ fn slow_leader_stays_if_no_other_voter_reaches_a_quorum() {
 fn best_connected_voter_is_skipped_if_its_disk_is_refused() {
     run(1, async |world| {
         let nodes = cluster(&world, 5).await;
-        let term = nodes[0].status().standing.term;
+        let term = nodes[0].status().leader_state.term;
         // The disk is idle, so only the leader's test reveals this.
         let sync = Duration::from_millis(1400);
         world.disk_latency(4).slow(sync, sync);
         cut(&world, &[(0, 1), (0, 2), (3, 1)]);
         assert_eq!(next_leader(&world).await, 3);
-        assert_eq!(nodes[3].status().standing.term.0, term.0 + 1);
+        assert_eq!(nodes[3].status().leader_state.term.0, term.0 + 1);
     });
 }

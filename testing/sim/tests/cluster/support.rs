@@ -127,7 +127,7 @@ pub(crate) async fn allocate(node: &Node, member: &Member) -> NodeId {
 }
 
 pub(crate) fn membership(node: &Node) -> Membership {
-    node.status().standing.membership
+    node.status().leader_state.membership
 }
 
 pub(crate) async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {

@@ -28,7 +28,7 @@ async fn keep_writing(node: &Node, duration: Duration, latency_max: Duration) {
 }
 
 fn term(node: &Node) -> Term {
-    node.status().standing.term
+    node.status().leader_state.term
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn leader_with_a_hung_or_slow_disk_hands_over_without_failing_a_write() {
 #[test]
 fn requests_at_a_leader_whose_flush_hangs_do_not_wait_for_their_deadline() {
     run(1, async |world| {
-        world.configure(|config| config.recent_bytes_max = 1024);
+        world.configure(|config| config.write_buffer_bytes_max = 1024);
         let nodes = world.cluster(3).await;
         sleep(HANDOVER_MAX).await;
         world.disk_latency(0).stall_executor("flush");
@@ -178,7 +178,7 @@ fn unhealthy_node_does_not_succeed_a_leader_that_stops_exits_or_freezes() {
                 _ => world.crash(0).await,
             }
             wait_for("the healthy node leads", || {
-                let role = nodes[2].status().standing.role;
+                let role = nodes[2].status().leader_state.role;
                 assert_eq!(role, hstore_node::Role::Follower, "seed {seed}");
                 world.leader() == Some(1)
             })
@@ -222,7 +222,7 @@ fn hung_follower_costs_the_others_nothing_and_stops_taking_entries() {
         }
         let status = nodes[2].status();
         assert!(
-            status.last.unwrap().0 < 50 && !status.standing.quorum,
+            status.last.unwrap().0 < 50 && !status.leader_state.quorum,
             "{status:?}"
         );
         let hello = hstore_node::Hello {

@@ -74,7 +74,7 @@ pub async fn send(client: &Client, call: &Call) -> Response {
 }
 
 async fn dispatch(client: &Client, call: Call) -> Result<(Revision, Reply), Error> {
-    let malformed = |error: BadResponse| Error::Nonsense {
+    let malformed = |error: BadResponse| Error::InvalidResponse {
         what: error.as_str(),
     };
     match call {

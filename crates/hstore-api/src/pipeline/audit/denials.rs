@@ -117,7 +117,7 @@ impl AuditLog {
         let result = ErrorCode::TlsFailed.as_str();
         self.record(
             Kind::Access,
-            (&Principal::Nobody, Some(remote)),
+            (&Principal::Anonymous, Some(remote)),
             "TLS handshake",
             result,
             details,

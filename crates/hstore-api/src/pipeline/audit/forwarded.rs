@@ -91,7 +91,7 @@ impl Drop for ForwardedCall {
         let result = self.error.map_or(OK, ErrorCode::as_str);
         self.log.record(
             kind,
-            (&Principal::Nobody, Some(self.address)),
+            (&Principal::Anonymous, Some(self.address)),
             path,
             result,
             details,

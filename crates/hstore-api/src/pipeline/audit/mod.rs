@@ -197,7 +197,7 @@ pub(crate) fn principal(
 ) -> Principal {
     identify(caller, headers, cluster, auth).unwrap_or_else(|_refused| match &caller.access {
         Access::User(name) => Principal::User(Identity::new(name.clone(), caller.proof())),
-        _ => Principal::Nobody,
+        _ => Principal::Anonymous,
     })
 }
 
@@ -265,7 +265,7 @@ impl AuditLog {
                 details.insert("peer".into(), true.into());
                 Value::Null
             }
-            Principal::Nobody => Value::Null,
+            Principal::Anonymous => Value::Null,
         };
         let address = json!(address.map(|address| address.to_string()));
         let action = action
@@ -345,7 +345,7 @@ impl PendingCall {
                 .remove("name")
                 .and_then(|name| name.as_str().map(Arc::from));
             let user = |name| Principal::User(Identity::new(name, Proof::OtherCertificate));
-            principal = name.map_or(Principal::Nobody, user);
+            principal = name.map_or(Principal::Anonymous, user);
         }
         let kind = if is_failure || audit == Audit::Login {
             Kind::Access

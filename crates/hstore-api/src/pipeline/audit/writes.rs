@@ -142,7 +142,7 @@ impl AuditLog {
                     .map_or("Lease/Expire", |_| "Lease/LeaseRevoke");
                 log.record(
                     Kind::Writes,
-                    (end.revoked_by.unwrap_or(&Principal::Nobody), None),
+                    (end.revoked_by.unwrap_or(&Principal::Anonymous), None),
                     action,
                     OK,
                     details,

@@ -93,7 +93,7 @@ pub(crate) fn identify_as(
         .and_then(|key| Some((key, token_header(headers)?)));
     let Some((key, value)) = token else {
         return match access {
-            Access::Open => Ok(Principal::Nobody),
+            Access::Open => Ok(Principal::Anonymous),
             // A log entry with an empty user name could not be decoded.
             Access::User(name) if !name.is_empty() => {
                 let identity = Identity::new(name.clone(), caller.proof());

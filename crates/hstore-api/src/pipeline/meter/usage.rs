@@ -131,7 +131,7 @@ impl Meter {
     fn user(&self) -> Option<&str> {
         match &self.principal {
             Principal::User(user) => Some(&user.name),
-            Principal::Node | Principal::Nobody => None,
+            Principal::Node | Principal::Anonymous => None,
         }
     }
 

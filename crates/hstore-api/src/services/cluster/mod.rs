@@ -62,13 +62,13 @@ implement!(
             request: Request<DescribeRequest>,
         ) -> RpcResult<Self::DescribeStream> {
             let call = CallContext::new(&request, &self.node)?;
-            let DescribeRequest { watch, vitals } = request.into_inner();
+            let DescribeRequest { watch, with_stats } = request.into_inner();
             if watch {
                 let watcher = ClusterWatcher {
                     leader_state: self.node.leader_state(),
                     settings: self.node.subscribe_settings(),
                     node: self.node.clone(),
-                    with_stats: vitals,
+                    with_stats,
                     last_sent: None,
                 };
                 let responses = stream::unfold(watcher, |mut watcher| async {
@@ -77,7 +77,7 @@ implement!(
                 });
                 return Ok(Response::new(responses.boxed()));
             }
-            let description = describe(&self.node, vitals, Some(call.deadline)).await;
+            let description = describe(&self.node, with_stats, Some(call.deadline)).await;
             Ok(Response::new(stream::iter([Ok(description)]).boxed()))
         }
 
@@ -188,7 +188,7 @@ impl ClusterService {
             let detail = format!("this cluster is named {}", status.cluster_name);
             return Err(status::failure(ErrorCode::ClusterMismatch, detail));
         }
-        let members = status.standing.membership.members.iter();
+        let members = status.leader_state.membership.members.iter();
         let conflicts = members.filter(|(_, member)| {
             let names = [member.name.as_str(), member.startup_name()];
             names.contains(&request.name.as_str()) && member.incarnation != incarnation
@@ -280,12 +280,12 @@ fn missing(field: &str) -> Status {
 }
 
 fn render_progress(step: JoinProgress) -> AddMemberProgress {
-    use add_member_progress::{CatchingUp, Learner, Step, Voter, Waits};
+    use add_member_progress::{AwaitingPromotion, CatchingUp, Learner, Step, Voter};
     let step = match step {
         JoinProgress::Learner => Step::Learner(Learner {}),
         JoinProgress::CatchingUp { behind } => Step::CatchingUp(CatchingUp { behind }),
         JoinProgress::Voter => Step::Voter(Voter {}),
-        JoinProgress::Waits => Step::Waits(Waits {}),
+        JoinProgress::AwaitingPromotion => Step::AwaitingPromotion(AwaitingPromotion {}),
     };
     AddMemberProgress { step: Some(step) }
 }

@@ -194,14 +194,14 @@ async fn require_root_uses_latest_auth_state() {
     require_root(node, &first, deadline).await.unwrap();
     for (principal, expected) in [
         (plain, ErrorCode::PermissionDenied),
-        (Principal::Nobody, ErrorCode::UserEmpty),
+        (Principal::Anonymous, ErrorCode::UserEmpty),
     ] {
         let result = require_root(node, &principal, deadline).await;
         assert_eq!(error_code(result), expected);
     }
     let disable = with_token(&root, AuthDisableRequest {});
     ok(world.auth().auth_disable(disable).await);
-    let anonymous = require_root(node, &Principal::Nobody, deadline).await;
+    let anonymous = require_root(node, &Principal::Anonymous, deadline).await;
     anonymous.unwrap();
 }
 

@@ -72,7 +72,11 @@ async fn plaintext_reaches_no_method_of_a_tls_port() {
         let plaintext = channel(address, None);
         for Method { path, .. } in METHODS {
             let error = call(&plaintext, path, "", ()).await.unwrap();
-            assert_eq!(status::read(&error).origin, status::Origin::Way, "{path}");
+            assert_eq!(
+                status::read(&error).origin,
+                status::Origin::Transport,
+                "{path}"
+            );
         }
     }
 }

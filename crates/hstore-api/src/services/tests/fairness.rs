@@ -24,9 +24,9 @@ const SPARE_SLOTS: usize = 8;
 struct Gate(Arc<Mutex<Option<Vec<Job>>>>);
 
 impl Executors for Gate {
-    fn lane(&self, name: &'static str) -> Executor {
+    fn executor(&self, name: &'static str) -> Executor {
         if name != "apply" {
-            return InlineExecutors.lane(name);
+            return InlineExecutors.executor(name);
         }
         let gate = self.clone();
         Executor::new(move |job| {

@@ -236,7 +236,7 @@ const RESPONSE_TOO_LARGE: Expected = invalid(
 
 #[tokio::test]
 async fn oversized_range_is_rejected_but_can_be_paginated() {
-    let world = world_with(|config| config.answer_bytes_max.one = 5000).await;
+    let world = world_with(|config| config.response_limits.single = 5000).await;
     for key in ["a", "b"] {
         world.put(key, &"v".repeat(3000)).await;
     }

@@ -211,8 +211,8 @@ async fn defragment_succeeds_if_it_outlasts_the_timeout() {
     #[derive(Default)]
     struct StalledReads(Mutex<Vec<Job>>);
     impl Executors for StalledReads {
-        fn lane(&self, name: &'static str) -> Executor {
-            InlineExecutors.lane(name)
+        fn executor(&self, name: &'static str) -> Executor {
+            InlineExecutors.executor(name)
         }
 
         fn read(&self, job: Job) -> Result<(), ExecutorClosed> {

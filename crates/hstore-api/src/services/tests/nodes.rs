@@ -73,7 +73,7 @@ async fn node_status_reports_raft_store_and_process() {
     assert!(store.cache_capacity_bytes > 0);
     let process = status.process.unwrap();
     assert_eq!(process.pid, std::process::id());
-    assert_eq!(process.data_folder, "/data");
+    assert_eq!(process.data_dir, "/data");
     assert!(process.resident_bytes > 0 && !process.version.is_empty());
 }
 
@@ -85,7 +85,7 @@ async fn describe_includes_stats_only_on_request() {
     let stats = loop {
         let request = DescribeRequest {
             watch: false,
-            vitals: true,
+            with_stats: true,
         };
         let mut responses = ok(world.cluster().describe(request).await);
         let response = responses.next().await.unwrap().unwrap();
@@ -93,7 +93,7 @@ async fn describe_includes_stats_only_on_request() {
             response.quorum && response.alarms.is_empty(),
             "{response:?}"
         );
-        let stats = response.members[0].vitals.clone().unwrap_or_default();
+        let stats = response.members[0].stats.clone().unwrap_or_default();
         // Statistics are sampled once per second, and rates need two samples.
         if stats.window_ms > 0 {
             break stats;
@@ -106,15 +106,15 @@ async fn describe_includes_stats_only_on_request() {
         "{stats:?}"
     );
     assert!(stats.quorum && stats.problems.is_empty(), "{stats:?}");
-    assert_eq!((stats.keys, &stats.data_folder[..]), (1, "/data"));
+    assert_eq!((stats.keys, &stats.data_dir[..]), (1, "/data"));
     assert_eq!(stats.pid, std::process::id());
     let mut client = NodeClient::new(world.channel.clone());
     let status = ok(client.status(NodeStatusRequest {}).await);
-    assert_eq!(status.vitals.unwrap().keys, 1);
+    assert_eq!(status.stats.unwrap().keys, 1);
     // Statistics are omitted by default, or they would wake watchers every second.
     let responses = world.cluster().describe(DescribeRequest::default()).await;
     let response = responses.unwrap().into_inner().next().await.unwrap();
-    assert_eq!(response.unwrap().members[0].vitals, None);
+    assert_eq!(response.unwrap().members[0].stats, None);
 }
 
 #[tokio::test]

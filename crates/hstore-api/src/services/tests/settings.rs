@@ -89,7 +89,7 @@ async fn every_setting_takes_effect_at_runtime() {
     assert_eq!(status.quota_bytes, Some(1 << 30));
     assert_eq!(status.member.name, "alpha");
     assert_eq!(
-        status.standing.membership.members[&status.node].name,
+        status.leader_state.membership.members[&status.node].name,
         "alpha"
     );
     assert_eq!(world.get().await.version, 7);
@@ -185,7 +185,7 @@ async fn invalid_changes_are_rejected_with_reason() {
 #[tokio::test]
 async fn changing_heartbeat_does_not_trigger_election() {
     let world = world().await;
-    let term = world.node.status().standing.term;
+    let term = world.node.status().leader_state.term;
     for heartbeat in ["10ms", "150ms"] {
         world.set(0, "heartbeat", heartbeat).await.unwrap();
     }
@@ -195,8 +195,8 @@ async fn changing_heartbeat_does_not_trigger_election() {
         .unwrap();
     assert_eq!(world.node.effective().heartbeat.as_millis(), 100);
     let status = world.node.status();
-    assert_eq!(status.standing.term, term);
-    assert!(status.standing.quorum);
+    assert_eq!(status.leader_state.term, term);
+    assert!(status.leader_state.quorum);
 }
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn cluster_watcher_sees_settings_change() {
     let mut client = world.cluster();
     let watched = client.describe(DescribeRequest {
         watch: true,
-        vitals: false,
+        with_stats: false,
     });
     let mut updates = ok(within(watched).await);
     let first = next_message(&mut updates).await;

@@ -132,7 +132,7 @@ async fn collector_receives_stage_spans_for_writes_and_reads() {
     if rerun_alone() {
         return;
     }
-    let world = world_with(|config| config.follows_requests = true).await;
+    let world = world_with(|config| config.is_tracing = true).await;
     let (mut requests, address) = collector().await;
     let (tracer, spans) = Tracer::new(RATIO_ONE);
     tokio::spawn(exporter(&address).run(spans));

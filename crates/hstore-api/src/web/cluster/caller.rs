@@ -14,7 +14,7 @@ pub(super) async fn whoami(ctx: RequestContext) -> HttpResult {
     let (principal, auth) = (principal(&ctx)?, ctx.node().auth());
     let user = match &principal {
         Principal::User(identity) => Some(&*identity.name),
-        Principal::Node | Principal::Nobody => None,
+        Principal::Node | Principal::Anonymous => None,
     };
     Ok(json_response(&json!({
         "user": user,

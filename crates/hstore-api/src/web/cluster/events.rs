@@ -1,7 +1,7 @@
 //! `GET /cluster/events`: streams cluster status as server-sent events.
 //!
 //! - `state`: the full status, sent first.
-//! - `standing`: this node's role, term and leader, whenever they change.
+//! - `leader_state`: this node's role, term and leader, whenever they change.
 //! - `change`: the difference from the last status sent.
 //! - `end`: the error, if the subscriber is no longer authorized.
 //!
@@ -14,8 +14,7 @@ use hstore_core::error::ErrorCode;
 use hyper::HeaderMap;
 use serde_json::{Value, json};
 
-use super::hub::Subscription;
-use super::hub::now_ms;
+use super::hub::{Subscription, now_ms};
 use super::status_json::ClusterView;
 use crate::dispatch::Dispatcher;
 use crate::methods::AccessLevel;

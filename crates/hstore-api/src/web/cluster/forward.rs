@@ -10,9 +10,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_client::describe_tls_error;
 use hstore_client::dns::await_lookup;
-use hstore_client::{MemberRef, Tls, dial_once};
+use hstore_client::{MemberRef, Tls, describe_tls_error, dial_once};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::peer_url::{host_port, uses_tls};
@@ -133,7 +132,7 @@ pub(super) async fn connect_if_remote(
     node: NodeId,
 ) -> Result<Option<RemoteMember>, Problem> {
     let status = ctx.node().status();
-    let members = &status.standing.membership.members;
+    let members = &status.leader_state.membership.members;
     let Some(member) = members.get(&node) else {
         let message = format!("member {node} not found");
         return Err(Problem::new(ErrorCode::NodeNotFound, message));
@@ -215,7 +214,7 @@ async fn complete<T>(
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Problem> {
     match timeout(RPC_TIMEOUT, call).await {
-        Ok(Err(status)) if read(&status).origin == Origin::Way => {
+        Ok(Err(status)) if read(&status).origin == Origin::Transport => {
             Err(unreachable(address, &status))
         }
         Ok(result) => Ok(result?),

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use hstore_client::health::{ClusterHealth, MemberHealth};
 use hstore_core::id::ClusterId;
-use hstore_proto::hstore::v1::{CallRate, ClusterDescription, MemberStatus, Role, Timing, Vitals};
+use hstore_proto::hstore::v1::{
+    CallRate, ClusterDescription, MemberStatus, NodeStats, Role, Timing,
+};
 use serde_json::{Map, Value, json};
 
 /// An election result observed by this node.
@@ -173,7 +175,7 @@ fn row(status: &MemberStatus, health: MemberHealth, local: &impl Observations) -
         "state_hash": up.then(|| format!("{:016x}", status.state_hash)),
         "version": up.then_some(&status.version),
         "uptime_ms": up.then_some(status.uptime_ms),
-        "vitals": status.vitals.as_ref().map(stats_json),
+        "vitals": status.stats.as_ref().map(stats_json),
     })
 }
 
@@ -192,7 +194,7 @@ pub(super) fn role_name(role: Role) -> &'static str {
     }
 }
 
-fn stats_json(stats: &Vitals) -> Value {
+fn stats_json(stats: &NodeStats) -> Value {
     let calls = stats.calls.iter().map(call_json);
     let peers = stats.peers.iter();
     let peers = peers
@@ -220,7 +222,7 @@ fn stats_json(stats: &Vitals) -> Value {
         "cache_capacity_bytes": stats.cache_capacity_bytes,
         "engine_bytes": stats.engine_bytes,
         "live_bytes": stats.live_bytes,
-        "room_bytes": stats.room_bytes,
+        "room_bytes": stats.logical_bytes,
         "quota_bytes": nonzero(stats.quota_bytes),
         "log_bytes": stats.log_bytes,
         "last_index": stats.last_index,
@@ -233,7 +235,7 @@ fn stats_json(stats: &Vitals) -> Value {
         "leader_changes": stats.leader_changes,
         "quorum": stats.quorum,
         "pid": stats.pid,
-        "data_folder": stats.data_folder,
+        "data_folder": stats.data_dir,
         "problems": stats.problems,
     })
 }
@@ -370,7 +372,7 @@ mod tests {
             reachable: *up,
             leader: 1,
             commit_index: 7,
-            vitals: Some(Vitals::default()),
+            stats: Some(NodeStats::default()),
             ..MemberStatus::default()
         };
         ClusterDescription {

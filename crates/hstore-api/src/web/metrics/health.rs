@@ -61,7 +61,7 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Used share of the idempotency key capacity. At 1, only users with few keys can add more.",
         stats.idempotency_usage_thousandths as f64 / 1000.0,
     );
-    let membership = &node.standing.membership;
+    let membership = &node.leader_state.membership;
     let members = membership.members.keys();
     let voters = members.clone().filter(|id| membership.is_voter(**id));
     text.gauge(

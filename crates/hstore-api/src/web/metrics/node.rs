@@ -13,7 +13,7 @@ use crate::services::render::ETCD_VERSION;
 
 /// Writes the metrics derived from the node's status.
 pub(super) fn write(status: &NodeStatus, text: &mut TextEncoder) {
-    let state = &status.standing;
+    let state = &status.leader_state;
     // A leader without a quorum does not count.
     let has_leader = u8::from(state.leader.is_some() && state.quorum);
     text.gauge(
@@ -151,13 +151,13 @@ fn write_store(status: &NodeStatus, text: &mut TextEncoder) {
 
 fn write_hstore_specific(status: &NodeStatus, text: &mut TextEncoder) {
     let store = &status.store;
-    let quorum = u8::from(status.standing.quorum);
+    let quorum = u8::from(status.leader_state.quorum);
     text.gauge(
         "hstore_has_quorum",
         "Whether a quorum is reachable.",
         quorum,
     );
-    text.gauge("hstore_term", "The Raft term.", status.standing.term.0);
+    text.gauge("hstore_term", "The Raft term.", status.leader_state.term.0);
     text.gauge(
         "hstore_uptime_seconds",
         "Time since the node started.",
@@ -193,7 +193,7 @@ fn write_hstore_specific(status: &NodeStatus, text: &mut TextEncoder) {
     text.gauge(
         "hstore_store_recent_bytes",
         "Bytes of records in the write buffer.",
-        store.recent_bytes,
+        store.write_buffer_bytes,
     );
     text.gauge(
         "hstore_store_blocks",

@@ -27,7 +27,7 @@ const WAIT: Duration = Duration::from_secs(30);
 
 /// Starts a node that has memory for one list at a time.
 async fn world_with_data(bytes: usize, value_bytes: usize) -> World {
-    let world = world_with(|config| config.answer_bytes_max.all = 128 * 1024).await;
+    let world = world_with(|config| config.response_limits.total = 128 * 1024).await;
     for number in 0..bytes / value_bytes {
         world
             .put(&format!("k{number}"), &"v".repeat(value_bytes))
@@ -100,7 +100,7 @@ async fn slow_list_is_kept_while_another_client_waits() {
 
 /// Starts a node with a budget of `mib`, and returns the encoding of its list of 3 MB.
 async fn world_with_mixed_values(mib: usize) -> (World, Bytes) {
-    let world = world_with(|config| config.answer_bytes_max.all = mib << 20).await;
+    let world = world_with(|config| config.response_limits.total = mib << 20).await;
     for number in 0..1600 {
         let len = [0, 100, 4000, 3600][number % 4];
         world

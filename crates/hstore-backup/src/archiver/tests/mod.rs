@@ -173,7 +173,7 @@ async fn start_node(disk: Arc<MemoryDisk>, configure: fn(&mut NodeConfig)) -> No
     let env = Env {
         transport: Arc::new(NoPeers),
         disk,
-        lanes: Arc::new(InlineExecutors),
+        executors: Arc::new(InlineExecutors),
         clock: Arc::new(TestClock),
         engine: Arc::new(MemorySource::new()),
         seed: 1,

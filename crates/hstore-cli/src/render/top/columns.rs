@@ -4,11 +4,10 @@
 //! Only node names may be truncated.
 
 use hstore_client::health::is_in_standby;
-use hstore_client::v1::{MemberStatus, Timing, Vitals};
+use hstore_client::v1::{MemberStatus, NodeStats, Timing};
 
 use super::{percentiles, rate};
-use crate::nodes;
-use crate::text;
+use crate::{nodes, text};
 
 /// Longer node names are truncated.
 const NAME_MAX: usize = 24;
@@ -108,16 +107,16 @@ pub(super) fn fit(rows: &[&MemberStatus], available: u16) -> Vec<(&'static Colum
     visible
 }
 
-fn stat(row: &MemberStatus, display: impl Fn(&Vitals) -> String) -> String {
-    row.vitals.as_ref().map_or_else(|| "-".to_owned(), display)
+fn stat(row: &MemberStatus, display: impl Fn(&NodeStats) -> String) -> String {
+    row.stats.as_ref().map_or_else(|| "-".to_owned(), display)
 }
 
-fn p50(row: &MemberStatus, timing: impl Fn(&Vitals) -> Option<Timing>) -> String {
-    let [median, _] = percentiles(row.vitals.as_ref().and_then(timing));
+fn p50(row: &MemberStatus, timing: impl Fn(&NodeStats) -> Option<Timing>) -> String {
+    let [median, _] = percentiles(row.stats.as_ref().and_then(timing));
     median
 }
 
-fn p99(row: &MemberStatus, timing: impl Fn(&Vitals) -> Option<Timing>) -> String {
-    let [_, tail] = percentiles(row.vitals.as_ref().and_then(timing));
+fn p99(row: &MemberStatus, timing: impl Fn(&NodeStats) -> Option<Timing>) -> String {
+    let [_, tail] = percentiles(row.stats.as_ref().and_then(timing));
     tail
 }

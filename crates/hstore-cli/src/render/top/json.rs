@@ -1,6 +1,6 @@
 //! The output of `top --json`.
 
-use hstore_client::v1::{Timing, Vitals};
+use hstore_client::v1::{NodeStats, Timing};
 use serde_json::{Value, json};
 
 use crate::nodes;
@@ -15,7 +15,7 @@ pub(crate) fn json(state: &TopState) -> Value {
     let alarms = cluster.alarms.iter();
     let rows = cluster.members.iter().map(|row| {
         let mut value = member_json(cluster, row);
-        value["vitals"] = row.vitals.as_ref().map_or(Value::Null, stats_json);
+        value["vitals"] = row.stats.as_ref().map_or(Value::Null, stats_json);
         value
     });
     json!({
@@ -33,7 +33,7 @@ pub(crate) fn json(state: &TopState) -> Value {
     })
 }
 
-fn stats_json(stats: &Vitals) -> Value {
+fn stats_json(stats: &NodeStats) -> Value {
     let timing = |timing: Option<Timing>| {
         timing.map(|it| json!({"count": it.count, "p50_us": it.p50_us, "p99_us": it.p99_us}))
     };

@@ -341,13 +341,13 @@ fn node_details(cluster: &ClusterDescription, row: &MemberStatus) -> Vec<String>
     if !row.problem.is_empty() {
         lines.push(format!("problem: {}", row.problem));
     }
-    let Some(stats) = &row.vitals else {
+    let Some(stats) = &row.stats else {
         return lines;
     };
     lines.extend(stats.problems.iter().map(|it| format!("problem: {it}")));
     lines.push(format!(
         "pid {}, {} in {}",
-        stats.pid, row.version, stats.data_folder
+        stats.pid, row.version, stats.data_dir
     ));
     lines.push(format!(
         "{}, {}, {} ({} queued)",

@@ -1,7 +1,7 @@
 //! Rendering tests for `top`. Set `UPDATE_GOLDEN=1` to regenerate `top.golden.txt`, then review the
 //! diff.
 
-use hstore_client::v1::{Alarm, CallRate, LoadReport, LoadSource, PeerTiming, Role, Vitals};
+use hstore_client::v1::{Alarm, CallRate, LoadReport, LoadSource, NodeStats, PeerTiming, Role};
 use serde_json::Value;
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::report::top::Action;
 
 fn member(id: u64, requests: f64) -> MemberStatus {
     MemberStatus {
-        vitals: Some(Vitals {
+        stats: Some(NodeStats {
             window_ms: 10_000,
             log_sync: Some(timing(900, 4_100 * id)),
             requests: (requests > 0.0).then(|| timing(1_200, 9_000 + id)),
@@ -33,8 +33,8 @@ fn member(id: u64, requests: f64) -> MemberStatus {
             keys: 12,
             engine_bytes: 7 << 20,
             pid: 4711,
-            data_folder: "/var/lib/hstore/data".to_owned(),
-            ..Vitals::default()
+            data_dir: "/var/lib/hstore/data".to_owned(),
+            ..NodeStats::default()
         }),
         ..fixtures::member(id, if id == 1 { 'L' } else { 'F' })
     }

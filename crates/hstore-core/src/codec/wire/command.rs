@@ -36,9 +36,9 @@ pub(crate) struct RequestId {
     #[prost(uint64, tag = "2")]
     pub(crate) sequence: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) answered_below: u64,
+    pub(crate) acknowledged_below: u64,
     #[prost(uint64, tag = "4")]
-    pub(crate) born: u64,
+    pub(crate) start_index: u64,
 }
 
 /// A new command also needs its number in the `tags` of `Proposal::command`.

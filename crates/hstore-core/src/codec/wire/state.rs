@@ -140,7 +140,7 @@ pub(crate) struct Session {
     #[prost(uint64, tag = "2")]
     pub(crate) last_used: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) answered_below: u64,
+    pub(crate) acknowledged_below: u64,
     #[prost(message, repeated, tag = "4")]
     pub(crate) outcomes: Vec<CachedOutcome>,
     #[prost(string, optional, tag = "5")]

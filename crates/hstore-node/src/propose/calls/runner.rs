@@ -97,7 +97,7 @@ impl Runner {
     ) -> Runner {
         Runner {
             store,
-            executors: env.lanes.clone(),
+            executors: env.executors.clone(),
             clock,
             tasks,
             shutdown,
@@ -143,9 +143,10 @@ impl Runner {
         let is_slow = turn.is_some();
         let executor = if is_slow {
             self.slow
-                .get_or_init(|| self.executors.lane("slow functions"))
+                .get_or_init(|| self.executors.executor("slow functions"))
         } else {
-            self.fast.get_or_init(|| self.executors.lane("functions"))
+            self.fast
+                .get_or_init(|| self.executors.executor("functions"))
         };
         let runner = Arc::clone(self);
         let job = move || runner.evaluate_blocking(&calls, is_slow);

@@ -190,7 +190,7 @@ fn history_read_is_not_blocked_by_long_reads() {
     assert!(fetch.as_mut().now_or_never().is_none());
     let read = manual.0.lock().pop().unwrap();
     read();
-    let Some(HistoryRead::Stretch(chunk)) = fetch.now_or_never().flatten() else {
+    let Some(HistoryRead::Chunk(chunk)) = fetch.now_or_never().flatten() else {
         panic!("expected a history chunk");
     };
     assert_eq!(chunk.records.len(), 1);

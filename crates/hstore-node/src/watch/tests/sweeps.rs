@@ -94,7 +94,7 @@ fn blocked_watchers_resume_in_linear_time() {
 fn event_does_not_overtake_the_check_of_permissions() {
     let (mut fixture, _checked_first) = watched(test_limits());
     let anonymous = |key| WatchRequest {
-        principal: Principal::Nobody,
+        principal: Principal::Anonymous,
         ..live(one(key))
     };
     let mut stream = fixture.watch([anonymous("idle"), anonymous("secret")]);

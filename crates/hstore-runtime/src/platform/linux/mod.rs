@@ -61,8 +61,8 @@ mod tests {
     async fn background_executors_have_lower_priority() {
         let threads = crate::ThreadExecutors::start().unwrap();
         let nice = || rustix::process::getpriority_process(None).unwrap();
-        let log = threads.lane("log").run(nice).await.unwrap();
-        let snapshot = threads.lane("snapshot").run(nice).await.unwrap();
+        let log = threads.executor("log").run(nice).await.unwrap();
+        let snapshot = threads.executor("snapshot").run(nice).await.unwrap();
         assert_eq!(snapshot, (log + BACKGROUND_NICE).min(19));
     }
 

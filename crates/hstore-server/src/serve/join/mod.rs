@@ -294,7 +294,7 @@ async fn try_join(
                 reporter.once("voter");
                 return Ok(());
             }
-            Some(Step::Waits(_)) => {
+            Some(Step::AwaitingPromotion(_)) => {
                 reporter.once("caught up; staying a learner");
                 return Ok(());
             }

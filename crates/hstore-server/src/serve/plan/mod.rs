@@ -28,12 +28,11 @@ use tokio::time::{Instant, sleep, timeout};
 use self::locate::Locator;
 use super::decision::Facts;
 use super::directory::Directory;
-use super::join;
 use super::join::enroll::NodeCredentials;
 use super::options::{EtcdStart, JoinOptions};
 use super::progress::Progress;
-use super::security;
 use super::security::certificates;
+use super::{join, security};
 use crate::reach::discover::{self, ClusterView};
 use crate::settings::{Layer, Reuse, Settings, Sources};
 
@@ -127,7 +126,7 @@ impl Planner<'_> {
         let is_resumable = |record: &StartRecord| {
             let identity = data_dir::read_identity(&location.data);
             let is_empty =
-                identity.is_ok_and(|own| own.is_none_or(|own| own.stage == Stage::Drawn));
+                identity.is_ok_and(|own| own.is_none_or(|own| own.stage == Stage::Unassigned));
             *self.mode == StartMode::Start && !settings.is_replica
                 || record.joining.is_some()
                 || !is_empty

@@ -40,7 +40,7 @@ impl Preflight {
         let is_waiting = matches!(decision, Ok(Decision::Wait { .. }));
         let stage = match &directory {
             Directory::Member(own) | Directory::Restored(own) => own.stage,
-            _ => Stage::Drawn,
+            _ => Stage::Unassigned,
         };
         let recorded = plan.location.record.as_ref();
         let neighbors: Vec<&String> = match &plan.join {
@@ -61,7 +61,7 @@ impl Preflight {
         // A restored or imported node is the only member of a cluster that has never run.
         let is_restored = recorded.is_some_and(|record| record.client_address.is_empty());
         let creates_ca = plan.join.is_none()
-            && (is_restored || matches!(stage, Stage::Drawn | Stage::Founding))
+            && (is_restored || matches!(stage, Stage::Unassigned | Stage::Founding))
             && (!needs_secret || security.secret().is_some())
             && security::wants_ca(settings, &hosts, security);
         let is_implied = recorded.is_some() && settings.data.is_none() && settings.name.is_none();

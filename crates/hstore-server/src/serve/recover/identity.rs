@@ -22,7 +22,7 @@ pub(super) const UNKNOWN_NODE: NodeId = NodeId(0);
 pub(super) fn member_identity(data: &Path) -> Result<Identity, CommandError> {
     check_not_etcd(data)?;
     match read_identity(data) {
-        Ok(Some(identity)) if identity.stage != Stage::Drawn => return Ok(identity),
+        Ok(Some(identity)) if identity.stage != Stage::Unassigned => return Ok(identity),
         Err(error) if error.code != ErrorCode::DataCorrupt => return Err(error),
         _ if has_member_files(data) => return reconstruct(data),
         _ => {}

@@ -80,7 +80,7 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
     let _lock = lock(data)?;
     if is_set
         && (has_member_files(data)
-            || read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Drawn))
+            || read_identity(data)?.is_some_and(|identity| identity.stage != Stage::Unassigned))
     {
         let args = Recover {
             data: data.to_owned(),

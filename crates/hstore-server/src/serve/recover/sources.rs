@@ -107,7 +107,7 @@ impl Sources {
     /// `last` is the last entry in any of its files.
     pub(super) fn is_trusted(&self, last: LogId) -> bool {
         let successor = Identity::read(&OsDisk, &self.data.join("replacement"));
-        let is_fenced = matches!(successor, Ok(Some(it)) if it.stage == Stage::Drawn);
+        let is_fenced = matches!(successor, Ok(Some(it)) if it.stage == Stage::Unassigned);
         let has_vote = !is_vote_outdated(self.vote.as_deref(), last);
         !is_fenced && has_vote && self.log_end.is_some() && self.log_end >= self.synced
     }

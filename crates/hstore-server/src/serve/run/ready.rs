@@ -85,7 +85,7 @@ pub(super) async fn become_ready(
         // A new cluster records the times of writes only once it has raised its version.
         let raised = server
             .node
-            .await_cluster_version(ClusterVersion::TOPOLOGY, Instant::now() + LEADER_TIMEOUT);
+            .await_cluster_version(ClusterVersion::V5, Instant::now() + LEADER_TIMEOUT);
         let _serves_anyway = Box::pin(raised).await;
     }
     let deadline = Instant::now() + LEADER_TIMEOUT;
@@ -256,7 +256,7 @@ async fn finish_join(server: &mut RunningServer) {
                 node.add_member(id, member.clone(), Instant::now() + join::STALL_TIMEOUT);
             while let Some(step) = steps.recv().await {
                 match step {
-                    Ok(JoinProgress::Voter | JoinProgress::Waits) => return true,
+                    Ok(JoinProgress::Voter | JoinProgress::AwaitingPromotion) => return true,
                     Ok(_) => {}
                     Err(error) => tracing::warn!(%error, "the join is not complete; retrying"),
                 }

@@ -21,7 +21,7 @@ fn read_all(
     loop {
         match step(from) {
             HistoryRead::Compacted(compacted) => return Err(compacted),
-            HistoryRead::Stretch(HistoryChunk { records, next }) => {
+            HistoryRead::Chunk(HistoryChunk { records, next }) => {
                 let within = |record: &Record| (from..next).contains(&record.meta.mod_revision);
                 assert!(records.iter().all(within), "{records:?} in {from}..{next}");
                 let done = next == from;
@@ -82,7 +82,7 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
             assert_eq!(result, expected, "{name:?} from {from}");
         }
         if store.tail(from, 0).is_some() {
-            let result = read_all(from, |at| HistoryRead::Stretch(store.tail(at, 0).unwrap()));
+            let result = read_all(from, |at| HistoryRead::Chunk(store.tail(at, 0).unwrap()));
             let written = |record: &&Record| record.meta.mod_revision >= from;
             let all: Vec<Record> = records.iter().filter(written).cloned().collect();
             assert_eq!(result, Ok(all), "the tail from {from}");
@@ -115,7 +115,7 @@ pub(super) fn assert_history_matches(store: &Store, model: &Model) {
 
 #[test]
 fn chunk_never_splits_a_revision() {
-    let mut world = World::with(|limits| limits.recent_bytes_max = 1 << 20);
+    let mut world = World::with(|limits| limits.write_buffer_bytes_max = 1 << 20);
     for n in 0..200u8 {
         world.run([put(&[b'k', n], &[n; 30])]);
     }
@@ -125,11 +125,11 @@ fn chunk_never_splits_a_revision() {
     let tail = store.tail(from, 0).unwrap();
     assert_eq!((tail.records.len(), tail.next), (200, Revision(203)));
     let changes = || store.changes_from(&[KeyRange::all()], from, 0).unwrap();
-    assert_eq!(changes(), HistoryRead::Stretch(tail.clone()));
+    assert_eq!(changes(), HistoryRead::Chunk(tail.clone()));
     store.flush().unwrap();
     assert!(store.stats().blocks > 3);
     assert_eq!(store.tail(from, 0), None, "no longer in the write buffer");
-    assert_eq!(changes(), HistoryRead::Stretch(tail));
+    assert_eq!(changes(), HistoryRead::Chunk(tail));
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn large_deletions_bypass_the_write_buffer() {
         let mut world = leased();
         world.apply(item);
         let stats = world.store().stats();
-        assert_eq!((stats.keys, stats.recent_bytes), (0, 0));
+        assert_eq!((stats.keys, stats.write_buffer_bytes), (0, 0));
         world.check();
         world.crash();
         world.check();

@@ -193,8 +193,8 @@ fn run_steps(mut world: World, steps: &[Step]) {
                         RequestId {
                             client: 7,
                             sequence: sequence.max(1),
-                            answered_below: sequence.saturating_sub(3),
-                            born: LogIndex(0),
+                            acknowledged_below: sequence.saturating_sub(3),
+                            start_index: LogIndex(0),
                         }
                     });
                     (request, command(op, current))

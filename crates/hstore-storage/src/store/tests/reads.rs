@@ -16,15 +16,15 @@ fn in_memory(world: &World, key: &[u8]) -> bool {
 #[test]
 fn flushing_on_demand_bounds_write_buffer() {
     let mut world = World::new();
-    let max = world.limits.recent_bytes_max as u64;
+    let max = world.limits.write_buffer_bytes_max as u64;
     for n in 0..500u32 {
         world.run([put(&n.to_be_bytes(), &[7; 200])]);
         if world.store().needs_flush() {
             world.store().flush().unwrap();
-            assert_eq!(world.store().stats().recent_bytes, 0);
+            assert_eq!(world.store().stats().write_buffer_bytes, 0);
         }
         let stats = world.store().stats();
-        assert!(stats.recent_bytes <= max + 1024, "{stats:?}");
+        assert!(stats.write_buffer_bytes <= max + 1024, "{stats:?}");
         assert!(stats.cache_bytes <= world.limits.cache_bytes, "{stats:?}");
     }
     assert!(world.store().stats().blocks > 100);

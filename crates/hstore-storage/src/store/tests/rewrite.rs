@@ -7,7 +7,7 @@ use crate::engine::WriteBatch;
 use crate::store::metadata::STATE_KEY;
 
 fn flushed_world() -> World {
-    let mut world = World::with(|limits| limits.recent_bytes_max = 1 << 20);
+    let mut world = World::with(|limits| limits.write_buffer_bytes_max = 1 << 20);
     world.run([put(b"key", b"value")]);
     world.store().flush().unwrap();
     world

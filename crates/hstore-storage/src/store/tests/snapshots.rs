@@ -17,8 +17,8 @@ use crate::snapshot::SnapshotReader;
 const REQUEST: RequestId = RequestId {
     client: 9,
     sequence: 1,
-    answered_below: 0,
-    born: LogIndex(0),
+    acknowledged_below: 0,
+    start_index: LogIndex(0),
 };
 
 /// Builds a world with history, tombstones, a partial compaction, a session, a member and a large

@@ -36,7 +36,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(0x00c1_a57e_4000_0001);
 pub(super) fn small_limits() -> StoreLimits {
     StoreLimits {
         cache_bytes: 16 * 1024,
-        recent_bytes_max: 8 * 1024,
+        write_buffer_bytes_max: 8 * 1024,
         block_bytes: 600,
         ..StoreLimits::default()
     }
@@ -121,7 +121,7 @@ pub(super) fn batch_at(
     commands: impl IntoIterator<Item = (Option<RequestId>, Command)>,
 ) -> ApplyItem {
     let encode = |(request, command)| {
-        Proposal::new(Principal::Nobody, command)
+        Proposal::new(Principal::Anonymous, command)
             .with_request(request)
             .encode()
     };
@@ -371,7 +371,7 @@ pub(super) fn setup(
             // Tests with small blocks fill several segments with little data.
             segment_bytes: (limits.block_bytes as u64).clamp(256, 16 << 10).pow(2) / 8,
             // Loading takes several batches, and an installation frees the old index.
-            index_bytes_max: limits.recent_bytes_max,
+            index_bytes_max: limits.write_buffer_bytes_max,
             ..limits
         },
         cluster_id: CLUSTER,

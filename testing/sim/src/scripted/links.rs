@@ -6,7 +6,7 @@ use hstore_core::id::Revision;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
-use super::{Checked, Drill, POLL, ensure};
+use super::{Checked, POLL, Script, ensure};
 use crate::net::LinkSpec;
 use crate::world::soon;
 
@@ -46,28 +46,28 @@ struct Transfer {
 }
 
 impl Transfer {
-    fn choose(drill: &mut Drill<'_>) -> Transfer {
+    fn choose(script: &mut Script<'_>) -> Transfer {
         let link = LinkSpec {
-            bytes_per_second: drill.pick(&[1, 1, 4, 10, 50, 1000]) * 125_000,
-            queue: Duration::from_millis(drill.pick(&[20, 200, 3_000])),
-            round_trip: Duration::from_millis(drill.pick(&[0, 20, 200])),
-            loss_percent: drill.pick(&[0, 1]),
+            bytes_per_second: script.pick(&[1, 1, 4, 10, 50, 1000]) * 125_000,
+            queue: Duration::from_millis(script.pick(&[20, 200, 3_000])),
+            round_trip: Duration::from_millis(script.pick(&[0, 20, 200])),
+            loss_percent: script.pick(&[0, 1]),
         };
         Transfer {
             link,
-            member: if drill.voters >= 3 && drill.rng.random() {
+            member: if script.voters >= 3 && script.rng.random() {
                 Member::Returning
             } else {
-                drill.pick(&[Member::Joining, Member::Replica])
+                script.pick(&[Member::Joining, Member::Replica])
             },
-            source: drill.pick(&[
+            source: script.pick(&[
                 Source::Log,
                 Source::Log,
                 Source::Snapshot,
                 Source::InterruptedSnapshot,
             ]),
             backlog_bytes: (30 * link.bytes_per_second).min(8 << 20),
-            value_bytes_max: drill.pick(&[30_000, 1_400_000]),
+            value_bytes_max: script.pick(&[30_000, 1_400_000]),
         }
     }
 
@@ -82,8 +82,8 @@ impl Transfer {
     }
 }
 
-pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
-    let (world, transfer) = (drill.world, Transfer::choose(drill));
+pub(super) async fn run(script: &mut Script<'_>) -> Checked {
+    let (world, transfer) = (script.world, Transfer::choose(script));
     world.trace.record(&format!("{transfer:?}"));
     if transfer.source != Source::Log {
         world.configure(|config| {
@@ -91,23 +91,23 @@ pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
             config.log_keep_bytes_max = 64 * 1024;
         });
     }
-    let leader = world.cluster(drill.voters).await.swap_remove(0);
+    let leader = world.cluster(script.voters).await.swap_remove(0);
     let host = if transfer.member == Member::Returning {
-        drill.stop(1).await;
-        if drill.voters == 5 {
-            drill.stop(4).await;
+        script.stop(1).await;
+        if script.voters == 5 {
+            script.stop(4).await;
         }
         1
     } else {
         world.add_host()
     };
-    drill
+    script
         .fill(transfer.backlog_bytes as usize, transfer.value_bytes_max)
         .await?;
     sleep(Duration::from_secs(3)).await;
     let (target, term) = (
         leader.status().store.revision,
-        leader.status().standing.term,
+        leader.status().leader_state.term,
     );
     world.net.set_link(&world.address(host), transfer.link);
     if transfer.member == Member::Replica {
@@ -116,27 +116,27 @@ pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
     if transfer.member == Member::Returning {
         world.start(host).await;
     } else {
-        drill.start_new(host, &leader).await?;
+        script.start_new(host, &leader).await?;
         let (world, leader, deadline) =
             (world.clone(), leader.clone(), soon() + transfer.time_max());
         tokio::spawn(async move { world.add_member(host, &leader, deadline).await });
     }
-    let result = observe(drill, &transfer, host, target).await;
+    let result = observe(script, &transfer, host, target).await;
     result.map_err(|violation| format!("{violation}: {transfer:?}"))?;
-    ensure(leader.status().standing.term == term, || {
+    ensure(leader.status().leader_state.term == term, || {
         format!("leader_stability: there was an election: {transfer:?}")
     })?;
-    drill.require_healing().await
+    script.require_healing().await
 }
 
 /// Checks the transfer until the member on `host` has reached the revision `target`.
 async fn observe(
-    drill: &mut Drill<'_>,
+    script: &mut Script<'_>,
     transfer: &Transfer,
     host: usize,
     target: Revision,
 ) -> Checked {
-    let (world, leader, member) = (drill.world, drill.node(0), drill.node(host));
+    let (world, leader, member) = (script.world, script.node(0), script.node(host));
     let is_behind = || member.status().store.revision < target;
     let (started_at, backlog) = (Instant::now(), transfer.backlog_bytes);
     let mut must_interrupt = transfer.source == Source::InterruptedSnapshot;
@@ -162,15 +162,17 @@ async fn observe(
                     .await
                     == Ok(true)
             }
-            Member::Joining | Member::Replica => {
-                leader.status().standing.membership.is_voter(world.id(host))
-            }
+            Member::Joining | Member::Replica => leader
+                .status()
+                .leader_state
+                .membership
+                .is_voter(world.id(host)),
         };
         ensure(!is_counted || !is_behind(), || {
             "caught_up: the quorum relies on a member that is behind".to_owned()
         })?;
         let written_at = Instant::now();
-        drill.write(8).await?;
+        script.write(8).await?;
         ensure(
             written_at.elapsed() < WRITE_TIME_MAX || !is_behind(),
             || format!("write_latency: a write took {:?}", written_at.elapsed()),

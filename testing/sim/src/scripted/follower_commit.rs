@@ -17,7 +17,7 @@ use hstore_node::{Consistency, Node, Role, WatchRequest};
 use hstore_workload::kv;
 use tokio::time::{Instant, sleep};
 
-use super::{Checked, Drill, POLL, ensure};
+use super::{Checked, POLL, Script, ensure};
 use crate::net::{LinkSpec, Rule};
 use crate::world::{World, read_all, soon};
 
@@ -55,12 +55,12 @@ const INCIDENTS: [Incident; 7] = [
     Incident::StalledLeader,
 ];
 
-pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
-    let (world, incident) = (drill.world, INCIDENTS[seed as usize % INCIDENTS.len()]);
+pub(super) async fn run(script: &mut Script<'_>, seed: u64) -> Checked {
+    let (world, incident) = (script.world, INCIDENTS[seed as usize % INCIDENTS.len()]);
     world.trace.record(&format!("{incident:?}"));
     let (voters, is_learner) = match incident {
         Incident::Minority { voters, is_learner } => (voters, is_learner),
-        _ => (drill.voters, false),
+        _ => (script.voters, false),
     };
     let nodes = world.cluster(voters).await;
     if is_learner {
@@ -89,7 +89,7 @@ pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
     for stream in &mut watches {
         stream.create(WatchRequest::new(KeyRange::One("unused".into())));
     }
-    drill.fill(3, 1).await?;
+    script.fill(3, 1).await?;
     sleep(2 * POLL).await;
 
     let visible = if incident == Incident::EarlierTerm {
@@ -99,12 +99,12 @@ pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
     } else {
         let writes = (0..4).map(|number| write_and_read(world, &nodes[FOLLOWER], number));
         let (acknowledged, served) =
-            futures::try_join!(try_join_all(writes), inject(drill, incident))?;
+            futures::try_join!(try_join_all(writes), inject(script, incident))?;
         acknowledged.into_iter().flatten().chain(served).collect()
     };
     world.net.heal();
     sleep(Duration::from_secs(3)).await;
-    let stored = read_all(&drill.node(world.wait_leader().await)).await;
+    let stored = read_all(&script.node(world.wait_leader().await)).await;
     let lost: Vec<_> = visible
         .iter()
         .filter(|key| !stored.contains_key(*key))
@@ -112,13 +112,13 @@ pub(super) async fn run(drill: &mut Drill<'_>, seed: u64) -> Checked {
     ensure(lost.is_empty(), || {
         format!("acknowledged_data: {incident:?} lost {lost:?}")
     })?;
-    drill.expected = stored.into_iter().chain(drill.expected.clone()).collect();
-    drill.require_healing().await
+    script.expected = stored.into_iter().chain(script.expected.clone()).collect();
+    script.require_healing().await
 }
 
 /// Runs an incident beside the follower's writes, and returns the keys that the follower served.
-async fn inject(drill: &mut Drill<'_>, incident: Incident) -> Checked<BTreeSet<Bytes>> {
-    let world = drill.world;
+async fn inject(script: &mut Script<'_>, incident: Incident) -> Checked<BTreeSet<Bytes>> {
+    let world = script.world;
     if incident == Incident::LateAcknowledgment {
         world
             .net
@@ -133,7 +133,7 @@ async fn inject(drill: &mut Drill<'_>, incident: Incident) -> Checked<BTreeSet<B
         world.disk_latency(host).stall();
     }
     sleep(3 * POLL).await;
-    let served = keys(&drill.node(FOLLOWER), Consistency::Serializable).await;
+    let served = keys(&script.node(FOLLOWER), Consistency::Serializable).await;
     let mut minority = vec![LEADER, FOLLOWER];
     if let Incident::Unsynced(host) = incident {
         minority.retain(|other| *other != host);
@@ -152,7 +152,7 @@ async fn inject(drill: &mut Drill<'_>, incident: Incident) -> Checked<BTreeSet<B
         world.start(host).await;
     }
     // Other writes take the indexes of the discarded ones.
-    let successor = drill.node(next_leader(world, &minority).await?);
+    let successor = script.node(next_leader(world, &minority).await?);
     for _ in 0..4 {
         put(&successor, "other".into(), 1, soon()).await;
     }
@@ -290,7 +290,7 @@ async fn next_leader(world: &World, excluded: &[usize]) -> Checked<usize> {
     let leads = |host: &usize| {
         world
             .node(*host)
-            .is_some_and(|it| it.status().standing.role == Role::Leader)
+            .is_some_and(|it| it.status().leader_state.role == Role::Leader)
     };
     poll("the majority elects a leader", || {
         (0..world.host_count())

@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn other_habits_name_the_equivalent() {
+    fn other_commands_name_the_equivalent() {
         for (line, expected) in [
             ("INCRBYFLOAT n 0.5", "cas "),
             ("EVAL script 0", "`function add`"),

@@ -1,8 +1,8 @@
-//! The plans of [`crate::drill`], which chooses its own faults and workload.
+//! The plans of [`crate::scripted`], which chooses its own faults and workload.
 
 use super::{Scenario, swarm};
-use crate::drill::{CLOCKS, FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS, SLOW_DISKS};
 use crate::plan::Plan;
+use crate::scripted::{CLOCKS, FOLLOWER_COMMIT, LINKS, LOSSES, PROGRESS, SLOW_DISKS};
 
 pub(super) fn all() -> [Scenario; 6] {
     [

@@ -10,7 +10,7 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::open_loop::Client;
-use super::{Checked, Drill, ensure};
+use super::{Checked, Script, ensure};
 use crate::tail::Tail;
 use crate::world::soon;
 
@@ -66,62 +66,62 @@ struct Incident {
 
 impl Incident {
     /// Host 0 leads at first. Only it and host 1 are ever faulty.
-    fn choose(drill: &mut Drill<'_>) -> Incident {
+    fn choose(script: &mut Script<'_>) -> Incident {
         let ms = Duration::from_millis;
         let spikes = |percent, delay| Tail::Spikes {
             percent,
             delay: ms(delay),
         };
         let exponential = |mean| Tail::Exponential(ms(mean));
-        let host = drill.pick(&[0, 0, 1]);
-        let condition = match drill.rng.random_range(0..12) {
-            0..3 => Condition::UnevenSyncs(drill.pick(&[
+        let host = script.pick(&[0, 0, 1]);
+        let condition = match script.rng.random_range(0..12) {
+            0..3 => Condition::UnevenSyncs(script.pick(&[
                 exponential(20),
                 exponential(50),
                 spikes(50, 100),
                 spikes(20, 100),
                 spikes(3, 300),
             ])),
-            3..5 => Condition::UnevenDelays(drill.pick(&[
+            3..5 => Condition::UnevenDelays(script.pick(&[
                 exponential(10),
                 exponential(25),
                 spikes(20, 65),
             ])),
-            5 => Condition::SlowConnections(ms(drill.pick(&[300, 1_200, 2_200]))),
+            5 => Condition::SlowConnections(ms(script.pick(&[300, 1_200, 2_200]))),
             6..9 => Condition::WrongMtu {
                 host,
-                path: drill.pick(&[Path::Outbound, Path::Inbound, Path::Both]),
-                has_tls: drill.rng.random(),
+                path: script.pick(&[Path::Outbound, Path::Inbound, Path::Both]),
+                has_tls: script.rng.random(),
             },
             9 => Condition::WrongMtuEverywhere,
             _ => Condition::SmallMember {
                 host,
-                index_bytes_max: drill.pick(&[20_000, 100_000]),
+                index_bytes_max: script.pick(&[20_000, 100_000]),
             },
         };
         Incident {
             condition,
-            change: drill.pick(&[
+            change: script.pick(&[
                 LeaderChange::Transfer,
                 LeaderChange::Restart,
                 LeaderChange::Kill,
             ]),
-            latency: ms(drill.pick(&[0, 0, 10])),
+            latency: ms(script.pick(&[0, 0, 10])),
         }
     }
 }
 
-pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
-    let incident = Incident::choose(drill);
-    drill.world.trace.record(&format!("{incident:?}"));
-    let result = observe(drill, incident).await;
+pub(super) async fn run(script: &mut Script<'_>) -> Checked {
+    let incident = Incident::choose(script);
+    script.world.trace.record(&format!("{incident:?}"));
+    let result = observe(script, incident).await;
     result.map_err(|violation| format!("{violation}: {incident:?}"))
 }
 
-async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
-    let (world, condition) = (drill.world, incident.condition);
-    world.cluster(drill.voters).await;
-    for (from, to) in links(drill) {
+async fn observe(script: &mut Script<'_>, incident: Incident) -> Checked {
+    let (world, condition) = (script.world, incident.condition);
+    world.cluster(script.voters).await;
+    for (from, to) in links(script) {
         world
             .net
             .set_latency(world.address(from), world.address(to), incident.latency);
@@ -131,7 +131,7 @@ async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
         index_bytes_max,
     } = condition
     {
-        restart_with_less_memory(drill, host, index_bytes_max).await?;
+        restart_with_less_memory(script, host, index_bytes_max).await?;
     }
     let started_at = Instant::now() + Duration::from_secs(3);
     let period = |from: Instant| from..from + CHECKED_TIME;
@@ -140,29 +140,29 @@ async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
     let changed_at = alone.end + Duration::from_secs(2);
     let changed = period(changed_at + CHANGE_TIME);
     let clients =
-        clients(drill, condition).map(|it| (it, tokio::spawn(it.run(world.clone(), changed.end))));
+        clients(script, condition).map(|it| (it, tokio::spawn(it.run(world.clone(), changed.end))));
     sleep_until(started_at).await;
-    let term = drill.newest_term();
-    impose(drill, condition);
+    let term = script.newest_term();
+    impose(script, condition);
     sleep_until(alone.start).await;
     // Only a leader with faulty links has to go at first.
     let is_leader_faulty = matches!(condition, Condition::WrongMtu { host: 0, .. });
     let term = if is_leader_faulty {
-        drill.newest_term()
+        script.newest_term()
     } else {
         term
     };
     sleep_until(alone.end).await;
-    let mut elections = drill.newest_term() - term;
+    let mut elections = script.newest_term() - term;
     sleep_until(changed_at).await;
-    change_leader(drill, incident).await;
+    change_leader(script, incident).await;
     sleep_until(changed.start).await;
-    let term = drill.newest_term();
+    let term = script.newest_term();
     sleep_until(changed.end).await;
-    elections += drill.newest_term() - term;
+    elections += script.newest_term() - term;
     for (client, running) in clients {
         let results = running.await.expect("a client does not panic");
-        let can_read = client.value_bytes.is_none() && has_committed_entries(drill, client.host);
+        let can_read = client.value_bytes.is_none() && has_committed_entries(script, client.host);
         if condition != Condition::WrongMtuEverywhere || can_read {
             results.check(&alone)?;
             results
@@ -175,22 +175,22 @@ async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
     ensure(elections <= expected, || {
         format!("leader_stability: there were {elections} elections")
     })?;
-    let compacted = drill.node(2).status().store.compacted;
+    let compacted = script.node(2).status().store.compacted;
     ensure(compacted == Revision(0), || {
         format!("history_retention: compacted up to {compacted}")
     })
 }
 
 /// Returns the clients, on a host that is not faulty.
-fn clients(drill: &mut Drill<'_>, condition: Condition) -> [Client; 3] {
+fn clients(script: &mut Script<'_>, condition: Condition) -> [Client; 3] {
     let host = match condition {
         Condition::WrongMtu { .. } | Condition::SmallMember { .. } => 2,
-        _ => drill.pick(&[0, 2]),
+        _ => script.pick(&[0, 2]),
     };
     // Only the write window needs a load that would fill it.
     let value_bytes = match condition {
         Condition::UnevenSyncs(_) | Condition::UnevenDelays(_) => 40_000,
-        _ => drill.pick(&[2_000, 2_000, 40_000]),
+        _ => script.pick(&[2_000, 2_000, 40_000]),
     };
     [
         ("heavy", 50, Some(value_bytes)),
@@ -205,22 +205,22 @@ fn clients(drill: &mut Drill<'_>, condition: Condition) -> [Client; 3] {
     })
 }
 
-fn links(drill: &Drill<'_>) -> impl Iterator<Item = (usize, usize)> + use<> {
-    let voters = drill.voters;
+fn links(script: &Script<'_>) -> impl Iterator<Item = (usize, usize)> + use<> {
+    let voters = script.voters;
     (0..voters).flat_map(move |from| (0..voters).map(move |to| (from, to)))
 }
 
 async fn restart_with_less_memory(
-    drill: &Drill<'_>,
+    script: &Script<'_>,
     host: usize,
     index_bytes_max: usize,
 ) -> Checked {
-    let world = drill.world;
-    drill.stop(host).await;
+    let world = script.world;
+    script.stop(host).await;
     world.shrink_memory(host, index_bytes_max);
     world.start(host).await;
     world.settle().await;
-    let moved = drill
+    let moved = script
         .node(2)
         .transfer_leader(Some(world.id(0)), soon())
         .await;
@@ -229,12 +229,12 @@ async fn restart_with_less_memory(
         .map_err(|error| format!("availability: a transfer failed: {error}"))
 }
 
-fn impose(drill: &Drill<'_>, condition: Condition) {
-    let (world, net) = (drill.world, &drill.world.net);
+fn impose(script: &Script<'_>, condition: Condition) {
+    let (world, net) = (script.world, &script.world.net);
     let drop_large = |(from, to)| net.drop_large_frames(&world.address(from), &world.address(to));
     match condition {
         Condition::UnevenSyncs(tail) => {
-            (0..drill.voters).for_each(|it| world.disk_latency(it).add_tail(tail));
+            (0..script.voters).for_each(|it| world.disk_latency(it).add_tail(tail));
         }
         Condition::UnevenDelays(tail) => net.add_delay_tail(tail),
         Condition::SlowConnections(delay) => net.delay_connections(delay),
@@ -246,18 +246,18 @@ fn impose(drill: &Drill<'_>, condition: Condition) {
             let is_affected = |&(from, to): &(usize, usize)| {
                 from == host && path != Path::Inbound || to == host && path != Path::Outbound
             };
-            links(drill).filter(is_affected).for_each(drop_large);
+            links(script).filter(is_affected).for_each(drop_large);
             if has_tls {
                 net.use_large_handshakes();
             }
         }
-        Condition::WrongMtuEverywhere => links(drill).for_each(drop_large),
+        Condition::WrongMtuEverywhere => links(script).for_each(drop_large),
         Condition::SmallMember { .. } => {}
     }
 }
 
-async fn change_leader(drill: &Drill<'_>, incident: Incident) {
-    let world = drill.world;
+async fn change_leader(script: &Script<'_>, incident: Incident) {
+    let world = script.world;
     // No new leader could commit the entries that it inherits, which it must do before a read.
     if incident.condition == Condition::WrongMtuEverywhere {
         return;
@@ -267,9 +267,9 @@ async fn change_leader(drill: &Drill<'_>, incident: Incident) {
         LeaderChange::Transfer => {
             // The progress of the clients shows whether it did harm.
             let deadline = Instant::now() + GIVE_WAY_TIME;
-            return drop(drill.node(leader).transfer_leader(None, deadline).await);
+            return drop(script.node(leader).transfer_leader(None, deadline).await);
         }
-        LeaderChange::Restart => drill.stop(leader).await,
+        LeaderChange::Restart => script.stop(leader).await,
         LeaderChange::Kill => world.kill(leader).await,
     }
     sleep(Duration::from_millis(500)).await;
@@ -280,8 +280,8 @@ async fn change_leader(drill: &Drill<'_>, incident: Incident) {
 }
 
 /// Returns false if a host lacks an entry that the others had committed when its links broke.
-fn has_committed_entries(drill: &Drill<'_>, host: usize) -> bool {
-    let (last, nodes) = (drill.node(host).status().last, drill.world.running());
+fn has_committed_entries(script: &Script<'_>, host: usize) -> bool {
+    let (last, nodes) = (script.node(host).status().last, script.world.running());
     let mut committed = nodes.iter().filter_map(|it| it.status().committed);
     committed.all(|id| Some(id.index) <= last)
 }

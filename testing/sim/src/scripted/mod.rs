@@ -1,7 +1,7 @@
 //! Runs with one random incident, and checks that are specific to it.
 //!
 //! The nemesis stays within the faults that a cluster must survive, and overlaps them too much for
-//! rates to be measured. A drill may damage a majority, which may then refuse requests but must not
+//! rates to be measured. A script may damage a majority, which may then refuse requests but must not
 //! return wrong data. It has one writer, so the expected data is always known.
 
 mod clocks;
@@ -41,27 +41,27 @@ const POLL: Duration = Duration::from_millis(100);
 /// A violation, which starts with the name of its check.
 type Checked<T = ()> = Result<T, String>;
 
-/// Returns the violations, or `None` if the plan is not that of a drill.
+/// Returns the violations, or `None` if the plan is not that of a script.
 pub(crate) async fn run(world: &World, plan: &Plan, seed: u64) -> Option<Vec<String>> {
-    let mut drill = Drill {
+    let mut script = Script {
         world,
         rng: StdRng::seed_from_u64(seed ^ 0x6472_696c),
         voters: plan.nodes,
         expected: BTreeMap::new(),
     };
     let result = match plan.scenario.as_str() {
-        CLOCKS => Box::pin(clocks::run(&mut drill)).await,
-        FOLLOWER_COMMIT => Box::pin(follower_commit::run(&mut drill, seed)).await,
-        LINKS => Box::pin(links::run(&mut drill)).await,
-        LOSSES => Box::pin(losses::run(&mut drill)).await,
-        PROGRESS => Box::pin(progress::run(&mut drill)).await,
-        SLOW_DISKS => Box::pin(slow_disks::run(&mut drill)).await,
+        CLOCKS => Box::pin(clocks::run(&mut script)).await,
+        FOLLOWER_COMMIT => Box::pin(follower_commit::run(&mut script, seed)).await,
+        LINKS => Box::pin(links::run(&mut script)).await,
+        LOSSES => Box::pin(losses::run(&mut script)).await,
+        PROGRESS => Box::pin(progress::run(&mut script)).await,
+        SLOW_DISKS => Box::pin(slow_disks::run(&mut script)).await,
         _ => return None,
     };
     Some(result.err().into_iter().chain(world.panics()).collect())
 }
 
-struct Drill<'w> {
+struct Script<'w> {
     world: &'w World,
     rng: StdRng,
     voters: usize,
@@ -69,7 +69,7 @@ struct Drill<'w> {
     expected: BTreeMap<Bytes, Bytes>,
 }
 
-impl Drill<'_> {
+impl Script<'_> {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.random_range(0..choices.len())]
     }
@@ -80,7 +80,7 @@ impl Drill<'_> {
 
     fn newest_term(&self) -> u64 {
         let nodes = self.world.running();
-        let terms = nodes.iter().map(|it| it.status().standing.term.0);
+        let terms = nodes.iter().map(|it| it.status().leader_state.term.0);
         terms.max().unwrap_or(0)
     }
 

@@ -13,7 +13,7 @@ use hstore_node::{Node, Selection, TimeRefusal};
 use rand::RngExt;
 use tokio::time::sleep;
 
-use super::{Checked, Drill, ensure};
+use super::{Checked, Script, ensure};
 use crate::world::soon;
 
 const ROUNDS: usize = 14;
@@ -33,50 +33,50 @@ struct Moment {
     revision: Revision,
 }
 
-pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
-    let (world, voters) = (drill.world, drill.voters);
+pub(super) async fn run(script: &mut Script<'_>) -> Checked {
+    let (world, voters) = (script.world, script.voters);
     world.cluster(voters).await;
     sleep(NOTICE_TIME).await;
-    let is_minority = voters >= 3 && drill.rng.random();
+    let is_minority = voters >= 3 && script.rng.random();
     let faulty = if is_minority { voters / 2 } else { voters };
-    let mut moments = vec![write(drill).await?];
+    let mut moments = vec![write(script).await?];
     for _ in 0..ROUNDS {
-        disturb(drill, faulty, !is_minority).await;
-        for _ in 0..drill.rng.random_range(0..3) {
-            moments.push(write(drill).await?);
+        disturb(script, faulty, !is_minority).await;
+        for _ in 0..script.rng.random_range(0..3) {
+            moments.push(write(script).await?);
         }
-        let (moment, host) = (drill.pick(&moments), drill.rng.random_range(0..voters));
+        let (moment, host) = (script.pick(&moments), script.rng.random_range(0..voters));
         if is_minority {
-            check(drill, host, moment, true).await?;
+            check(script, host, moment, true).await?;
         }
-        check_compaction(drill, host, &moments).await?;
+        check_compaction(script, host, &moments).await?;
     }
     for host in 0..voters {
         world.clock(host).set_skew(0);
     }
     sleep(NOTICE_TIME).await;
     for &moment in &moments {
-        let host = drill.rng.random_range(0..voters);
-        check(drill, host, moment, is_minority).await?;
+        let host = script.rng.random_range(0..voters);
+        check(script, host, moment, is_minority).await?;
     }
     // By then, no time has been shown twice.
     sleep(Duration::from_secs(45)).await;
-    let recovered = write(drill).await?;
-    write(drill).await?;
-    check(drill, 0, recovered, true).await
+    let recovered = write(script).await?;
+    write(script).await?;
+    check(script, 0, recovered, true).await
 }
 
 /// Applies one fault to the first `faulty` hosts, or changes the leader.
-async fn disturb(drill: &mut Drill<'_>, faulty: usize, may_affect_all: bool) {
-    let (world, host) = (drill.world, drill.rng.random_range(0..faulty));
-    let is_for_all = may_affect_all && drill.rng.random();
+async fn disturb(script: &mut Script<'_>, faulty: usize, may_affect_all: bool) {
+    let (world, host) = (script.world, script.rng.random_range(0..faulty));
+    let is_for_all = may_affect_all && script.rng.random();
     let hosts = if is_for_all {
         0..faulty
     } else {
         host..host + 1
     };
-    let skew_ms = 1000 * drill.pick(&SKEWS_S);
-    match drill.rng.random_range(0..6) {
+    let skew_ms = 1000 * script.pick(&SKEWS_S);
+    match script.rng.random_range(0..6) {
         0..3 => {
             world
                 .trace
@@ -96,7 +96,7 @@ async fn disturb(drill: &mut Drill<'_>, faulty: usize, may_affect_all: bool) {
             for host in hosts.clone() {
                 world.kill(host).await;
             }
-            sleep(Duration::from_secs(drill.pick(&[0, 3, 20]))).await;
+            sleep(Duration::from_secs(script.pick(&[0, 3, 20]))).await;
             // A step while the whole cluster is down cannot be told from downtime.
             if !may_affect_all {
                 world.clock(host).set_skew(skew_ms);
@@ -110,12 +110,12 @@ async fn disturb(drill: &mut Drill<'_>, faulty: usize, may_affect_all: bool) {
     sleep(NOTICE_TIME).await;
 }
 
-async fn write(drill: &mut Drill<'_>) -> Checked<Moment> {
-    drill.write(8).await?;
-    let leader = drill.node(drill.world.wait_leader().await);
+async fn write(script: &mut Script<'_>) -> Checked<Moment> {
+    script.write(8).await?;
+    let leader = script.node(script.world.wait_leader().await);
     let revision = leader.status().store.revision;
     sleep(MARGIN).await;
-    let true_ms = drill.world.clock(0).true_ms();
+    let true_ms = script.world.clock(0).true_ms();
     sleep(MARGIN).await;
     Ok(Moment { true_ms, revision })
 }
@@ -135,21 +135,21 @@ async fn select(
 }
 
 /// Returns the query for a true time, as a client with a right clock states it as an age.
-fn as_age(drill: &Drill<'_>, node: &Node, true_ms: u64) -> TimeQuery {
-    let age_ms = drill.world.clock(0).true_ms() - true_ms;
+fn as_age(script: &Script<'_>, node: &Node, true_ms: u64) -> TimeQuery {
+    let age_ms = script.world.clock(0).true_ms() - true_ms;
     TimeQuery {
         time_ms: node.cluster_time().now_ms().saturating_sub(age_ms),
         is_age: true,
     }
 }
 
-async fn check(drill: &Drill<'_>, host: usize, moment: Moment, must_select: bool) -> Checked {
-    let node = drill.node(host);
+async fn check(script: &Script<'_>, host: usize, moment: Moment, must_select: bool) -> Checked {
+    let node = script.node(host);
     let absolute = TimeQuery {
         time_ms: moment.true_ms,
         is_age: false,
     };
-    for query in [absolute, as_age(drill, &node, moment.true_ms)] {
+    for query in [absolute, as_age(script, &node, moment.true_ms)] {
         let found = select(&node, query, false).await?;
         let is_right = found.map_or(!must_select, |it| it.revision == moment.revision);
         ensure(is_right, || {
@@ -160,9 +160,9 @@ async fn check(drill: &Drill<'_>, host: usize, moment: Moment, must_select: bool
 }
 
 /// Checks that a compaction by age would keep everything within that age, whatever the clocks show.
-async fn check_compaction(drill: &mut Drill<'_>, host: usize, moments: &[Moment]) -> Checked {
-    let (node, moment) = (drill.node(host), drill.pick(moments));
-    let found = select(&node, as_age(drill, &node, moment.true_ms), true).await?;
+async fn check_compaction(script: &mut Script<'_>, host: usize, moments: &[Moment]) -> Checked {
+    let (node, moment) = (script.node(host), script.pick(moments));
+    let found = select(&node, as_age(script, &node, moment.true_ms), true).await?;
     ensure(!found.is_ok_and(|it| it.revision > moment.revision), || {
         format!("retention_by_time: host {host} would compact to {found:?} for {moment:?}")
     })

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
-use super::{Checked, Drill, POLL, ensure};
+use super::{Checked, POLL, Script, ensure};
 use crate::world::{soon, write_by};
 
 /// The part of a failover that waits for no disk, including the campaigns that a node with an
@@ -51,16 +51,16 @@ struct Incident {
 }
 
 impl Incident {
-    fn choose(drill: &mut Drill<'_>) -> Incident {
-        let sync_max = Duration::from_millis(drill.rng.random_range(300..=3_300).min(3_000));
-        let spared = drill.rng.random_range(0..drill.voters);
+    fn choose(script: &mut Script<'_>) -> Incident {
+        let sync_max = Duration::from_millis(script.rng.random_range(300..=3_300).min(3_000));
+        let spared = script.rng.random_range(0..script.voters);
         Incident {
-            voters: drill.voters,
-            sync_min: sync_max / drill.pick(&[1, 2]),
+            voters: script.voters,
+            sync_min: sync_max / script.pick(&[1, 2]),
             sync_max,
-            spared: drill.pick(&[None, None, Some(spared)]),
-            is_idle: drill.rng.random_ratio(1, 3),
-            change: drill.pick(&[
+            spared: script.pick(&[None, None, Some(spared)]),
+            is_idle: script.rng.random_ratio(1, 3),
+            change: script.pick(&[
                 Change::Transfer,
                 Change::Stop,
                 Change::Kill,
@@ -81,100 +81,100 @@ impl Incident {
         DETECTION_TIME + syncs * self.sync_max
     }
 
-    fn slow_down(self, drill: &Drill<'_>, host: usize) {
+    fn slow_down(self, script: &Script<'_>, host: usize) {
         if self.spared != Some(host) {
-            let latency = drill.world.disk_latency(host);
+            let latency = script.world.disk_latency(host);
             latency.slow_syncs(self.sync_min, self.sync_max);
         }
     }
 
-    async fn start(self, drill: &Drill<'_>, host: usize) {
-        drill.world.start(host).await;
-        self.slow_down(drill, host);
+    async fn start(self, script: &Script<'_>, host: usize) {
+        script.world.start(host).await;
+        self.slow_down(script, host);
     }
 }
 
-pub(super) async fn run(drill: &mut Drill<'_>) -> Checked {
-    let incident = Incident::choose(drill);
-    drill.world.trace.record(&format!("{incident:?}"));
-    let result = observe(drill, incident).await;
+pub(super) async fn run(script: &mut Script<'_>) -> Checked {
+    let incident = Incident::choose(script);
+    script.world.trace.record(&format!("{incident:?}"));
+    let result = observe(script, incident).await;
     result.map_err(|violation| format!("{violation}: {incident:?}"))
 }
 
-async fn observe(drill: &mut Drill<'_>, incident: Incident) -> Checked {
-    let world = drill.world;
-    world.cluster(drill.voters).await;
-    sleep(20 * POLL + POLL * drill.rng.random_range(0..100) / 50).await;
-    (0..drill.voters).for_each(|host| incident.slow_down(drill, host));
+async fn observe(script: &mut Script<'_>, incident: Incident) -> Checked {
+    let world = script.world;
+    world.cluster(script.voters).await;
+    sleep(20 * POLL + POLL * script.rng.random_range(0..100) / 50).await;
+    (0..script.voters).for_each(|host| incident.slow_down(script, host));
     if !incident.is_idle {
-        keep_writing(drill, incident).await?;
+        keep_writing(script, incident).await?;
     }
     let leader = world.wait_leader().await;
-    let client = (leader + drill.rng.random_range(1..drill.voters)) % drill.voters;
+    let client = (leader + script.rng.random_range(1..script.voters)) % script.voters;
     if !incident.is_idle {
         // The change interrupts a sync.
-        let node = drill.node(leader);
+        let node = script.node(leader);
         tokio::spawn(async move { write_by(&node, "k", "v", soon()).await });
-        sleep(incident.sync_max * drill.rng.random_range(0..100) / 100).await;
+        sleep(incident.sync_max * script.rng.random_range(0..100) / 100).await;
     }
     let deadline = Instant::now() + incident.failover_time();
-    change_leader(drill, incident, leader).await;
-    write(drill, client, deadline).await?;
-    keep_writing(drill, incident).await?;
+    change_leader(script, incident, leader).await;
+    write(script, client, deadline).await?;
+    keep_writing(script, incident).await?;
 
-    for host in 0..drill.voters {
+    for host in 0..script.voters {
         world.disk_latency(host).fast();
     }
-    drill.require_healing().await?;
+    script.require_healing().await?;
     for _ in 0..60 {
-        write(drill, client, soon()).await?;
+        write(script, client, soon()).await?;
         sleep(POLL).await;
     }
     let leader = world.wait_leader().await;
     world.crash(leader).await;
     let deadline = Instant::now() + HEALTHY_FAILOVER_TIME;
-    let written = write(drill, (leader + 1) % drill.voters, deadline).await;
+    let written = write(script, (leader + 1) % script.voters, deadline).await;
     written.map_err(|violation| format!("{violation}, although the disks have recovered"))
 }
 
 /// Writes for a while. Leadership may move once, and only to a healthy disk.
-async fn keep_writing(drill: &mut Drill<'_>, incident: Incident) -> Checked {
-    let term = drill.newest_term();
+async fn keep_writing(script: &mut Script<'_>, incident: Incident) -> Checked {
+    let term = script.newest_term();
     let limit = match incident.spared {
         Some(_) => incident.failover_time(),
         None => WRITE_SYNCS * incident.sync_max,
     };
     for _ in 0..8 {
-        let host = drill.pick(&drill.world.running_hosts());
-        let is_serving = drill.node(host).status().standing.quorum;
+        let host = script.pick(&script.world.running_hosts());
+        let is_serving = script.node(host).status().leader_state.quorum;
         let limit = if is_serving {
             limit
         } else {
             incident.failover_time()
         };
-        write(drill, host, Instant::now() + limit).await?;
+        write(script, host, Instant::now() + limit).await?;
     }
-    let elections = drill.newest_term() - term;
+    let elections = script.newest_term() - term;
     ensure(elections <= u64::from(incident.spared.is_some()), || {
         format!("leader_stability: there were {elections} elections")
     })
 }
 
-async fn change_leader(drill: &Drill<'_>, incident: Incident, leader: usize) {
-    let world = drill.world;
+async fn change_leader(script: &Script<'_>, incident: Incident, leader: usize) {
+    let world = script.world;
     match incident.change {
         // The next write shows whether it did harm.
-        Change::Transfer => drop(drill.node(leader).transfer_leader(None, soon()).await),
+        Change::Transfer => drop(script.node(leader).transfer_leader(None, soon()).await),
         Change::Stop => {
             let deadline = Instant::now() + 5 * incident.sync_max;
-            drill.node(leader).stop(deadline).await;
+            script.node(leader).stop(deadline).await;
             world.kill(leader).await;
         }
         Change::Kill => world.kill(leader).await,
         Change::Restart => {
             world.kill(leader).await;
             sleep(5 * POLL).await;
-            incident.start(drill, leader).await;
+            incident.start(script, leader).await;
         }
         Change::PowerLoss => world.crash(leader).await,
         Change::Pause => {
@@ -184,21 +184,25 @@ async fn change_leader(drill: &Drill<'_>, incident: Incident, leader: usize) {
             world.resume(leader, generation);
         }
         Change::RestartAll => {
-            (0..drill.voters).for_each(|host| world.kill_now(host));
+            (0..script.voters).for_each(|host| world.kill_now(host));
             sleep(5 * POLL).await;
-            for host in 0..drill.voters {
-                incident.start(drill, host).await;
+            for host in 0..script.voters {
+                incident.start(script, host).await;
             }
         }
     }
 }
 
 /// Writes a new key, and repeats that while its outcome is unknown.
-async fn write(drill: &mut Drill<'_>, host: usize, deadline: Instant) -> Checked {
-    let (node, started_at) = (drill.node(host), Instant::now());
-    let key = format!("k{}", drill.expected.len());
+async fn write(script: &mut Script<'_>, host: usize, deadline: Instant) -> Checked {
+    let (node, started_at) = (script.node(host), Instant::now());
+    let key = format!("k{}", script.expected.len());
     // The interrupted write has this key and value, whether or not it was applied.
-    let key = if drill.expected.is_empty() { "k" } else { &key };
+    let key = if script.expected.is_empty() {
+        "k"
+    } else {
+        &key
+    };
     while let Err(error) = write_by(&node, key, "v", deadline).await {
         ensure(Instant::now() < deadline, || {
             let waited = started_at.elapsed();
@@ -207,6 +211,6 @@ async fn write(drill: &mut Drill<'_>, host: usize, deadline: Instant) -> Checked
         sleep(POLL).await;
     }
     let pair = (Bytes::from(key.to_owned()), Bytes::from("v"));
-    drill.expected.extend([pair]);
+    script.expected.extend([pair]);
     Ok(())
 }
