@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use hstore_telemetry::metrics::Counter;
-use hstore_telemetry::process::{open_files, open_files_max};
+use hstore_runtime::telemetry::metrics::Counter;
+use hstore_runtime::telemetry::process::{open_files, open_files_max};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 

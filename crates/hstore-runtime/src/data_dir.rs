@@ -9,13 +9,13 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::telemetry::logging;
 use hstore_core::settings::is_node_name;
 use hstore_net::local::{Registry, RunningNode};
 use hstore_node::{Identity, IdentityError};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{LockError, OsDisk};
 use hstore_storage::snapshot;
-use hstore_telemetry::logging;
 use hstore_term::{CommandError, IoContext as _, command_error, output};
 
 use crate::start_record::StartRecord;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::telemetry::metrics::STORE_COMMIT;
 use hstore_node::{Executor, ExecutorClosed, Executors, Job};
-use hstore_telemetry::metrics::STORE_COMMIT;
 
 /// The size of the block read pool. Reads mostly wait for the disk, so it may exceed the CPU count.
 const READERS: usize = 4;

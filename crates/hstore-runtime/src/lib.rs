@@ -1,4 +1,5 @@
-//! Runs a node on a real host: threads, the clock, the peer transport and the data directory.
+//! Runs a node on a real host: threads, the clock, the peer transport, the data directory and
+//! telemetry.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
 pub mod bootstrap;
@@ -20,6 +21,7 @@ pub mod recovery;
 pub mod scratch;
 mod signals;
 mod start_record;
+pub mod telemetry;
 mod workers;
 
 pub use clock::SystemClock;

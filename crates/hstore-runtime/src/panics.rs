@@ -122,8 +122,8 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
     use std::time::{Duration, Instant};
 
+    use crate::telemetry::logging::{self, LogFormat};
     use hstore_core::error::ErrorCode;
-    use hstore_telemetry::logging::{self, LogFormat};
     use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
     use super::*;

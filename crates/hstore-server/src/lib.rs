@@ -8,6 +8,7 @@
 mod arenas;
 mod args;
 mod commands;
+mod discovery;
 mod ports;
 mod reach;
 mod render;

@@ -16,7 +16,7 @@ use hstore_core::capacity::Usage;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Node, RequestTrace};
 use hstore_proto::status;
-use hstore_telemetry::otlp::{self, TracedCall};
+use hstore_runtime::telemetry::otlp::{self, TracedCall};
 use hstore_tls::{Access, Caller, Port};
 use http_body_util::BodyExt as _;
 use tokio::time::timeout;

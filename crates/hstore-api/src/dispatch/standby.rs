@@ -20,7 +20,7 @@ use hstore_proto::hstore::v1::{
     ClusterDescription, FollowClusterResponse, GetStandbyResponse, MemberStatus, ProcessStatus,
 };
 use hstore_proto::status;
-use hstore_telemetry::process::Stat;
+use hstore_runtime::telemetry::process::Stat;
 use hstore_tls::{Caller, Port};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{HeaderMap, Request};

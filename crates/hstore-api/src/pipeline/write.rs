@@ -13,7 +13,7 @@ use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::write_options::WriteOptions;
 use hstore_node::{ClaimWriter, Header, Node, NodeError};
 use hstore_proto::status;
-use hstore_telemetry::metrics::PROPOSALS_FAILED;
+use hstore_runtime::telemetry::metrics::PROPOSALS_FAILED;
 use tokio::time::Instant;
 use tonic::Status;
 

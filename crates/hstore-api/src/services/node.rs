@@ -10,8 +10,8 @@ use hstore_proto::hstore::v1::{
     LogsResponse, NodeStatusRequest, NodeStatusResponse, PastRequest, PastResponse, RestartRequest,
     RestartResponse, StartRequest, StartResponse, StopRequest, StopResponse,
 };
-use hstore_telemetry::logging::{LogRecord, RECENT};
-use hstore_telemetry::process::Stat;
+use hstore_runtime::telemetry::logging::{LogRecord, RECENT};
+use hstore_runtime::telemetry::process::Stat;
 use hstore_tls::Security;
 use tonic::{Request, Response};
 

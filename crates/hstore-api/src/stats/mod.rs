@@ -23,8 +23,8 @@ use hstore_core::capacity::Usage;
 use hstore_core::id::LogId;
 use hstore_node::{Node, NodeStatus, Role};
 use hstore_proto::hstore::v1::{NodeStats, PeerTiming};
-use hstore_telemetry::metrics::{LEADER_CHANGES, PROPOSALS_FAILED};
-use hstore_telemetry::process::{Stat, open_files, open_files_max};
+use hstore_runtime::telemetry::metrics::{LEADER_CHANGES, PROPOSALS_FAILED};
+use hstore_runtime::telemetry::process::{Stat, open_files, open_files_max};
 use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hstore_core::id::NodeId;
 use hstore_node::Node;
 use hstore_proto::hstore::v1::{CallRate, Timing};
-use hstore_telemetry::metrics::{Counter, LOG_SYNC, Latencies, STORE_COMMIT};
-use hstore_telemetry::process::Stat;
+use hstore_runtime::telemetry::metrics::{Counter, LOG_SYNC, Latencies, STORE_COMMIT};
+use hstore_runtime::telemetry::process::Stat;
 use tokio::time::Instant;
 
 use crate::methods::METHODS;

@@ -8,7 +8,7 @@ use hstore_core::alarm::AlarmKind;
 use hstore_core::error::ErrorCode;
 use hstore_node::{Consistency, Node, Role, StopReason};
 use hstore_proto::status;
-use hstore_telemetry::metrics::Counter;
+use hstore_runtime::telemetry::metrics::Counter;
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use hstore_core::error::ErrorCode;
 use hstore_node::ResponsePermit;
 use hstore_proto::{metadata, status};
-use hstore_telemetry::otlp::{TRACEPARENT, TRACESTATE};
+use hstore_runtime::telemetry::otlp::{TRACEPARENT, TRACESTATE};
 use http_body_util::BodyExt as _;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;

@@ -11,11 +11,11 @@ mod retention;
 
 use std::time::Duration;
 
+use crate::telemetry::logging::is_filter;
 use hstore_core::settings::{
     CACHE_BYTES, HEARTBEAT_MS, NodeType, QUOTA_BYTES_MIN, SettingKey, SettingValue, is_node_name,
 };
 use hstore_node::KeepHistory;
-use hstore_telemetry::logging::is_filter;
 use hstore_term::text::nearest;
 use hstore_term::units::{format_bytes, format_duration, parse_bytes, parse_duration};
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::telemetry::metrics::{PEERS, PeerMeter};
 use bytes::Bytes;
 use hstore_core::id::NodeId;
 use hstore_node::{Duplex, FRAMES_IN_FLIGHT_MAX};
-use hstore_telemetry::metrics::{PEERS, PeerMeter};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::telemetry::metrics::PEERS;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hstore_core::error::ErrorCode;
@@ -15,7 +16,6 @@ use hstore_net::dns::{Query, Resolver};
 use hstore_net::tcp::Tcp;
 use hstore_net::tls::describe_tls_error;
 use hstore_node::{Class, Duplex, Hello, PeerAddress, Transport, TransportError};
-use hstore_telemetry::metrics::PEERS;
 use hstore_tls::Security;
 use tokio::io::{AsyncWriteExt as _, copy, sink, split};
 use tokio::time::timeout;

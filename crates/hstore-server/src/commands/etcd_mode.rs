@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::{CommandFactory as _, Parser as _};
 use hstore_core::error::ErrorCode;
 use hstore_etcd_flags::{Error, Invocation, Options, Setting, Start, Translation};
-use hstore_telemetry::logging;
+use hstore_runtime::telemetry::logging;
 use hstore_term::{CommandError, Exit, command_error, output};
 
 use super::etcd_srv;

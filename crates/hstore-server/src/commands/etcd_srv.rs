@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use crate::discovery::{resolve, service_hosts};
 use futures::future::join_all;
 use hstore_core::peer_url::{host_port, uses_tls, with_scheme};
-use hstore_discovery::{resolve, service_hosts};
 use hstore_etcd_flags::Options;
 use hstore_term::{CommandError, command_error};
 use tokio::time::timeout;

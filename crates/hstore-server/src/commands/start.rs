@@ -122,7 +122,7 @@ async fn run(
         peer_dialer: None,
     })
     .await;
-    hstore_telemetry::otlp::flush().await;
+    hstore_runtime::telemetry::otlp::flush().await;
     if let Some(Ok(state)) = terminal
         && let Err(error) = tcsetattr(std::io::stdin(), OptionalActions::Now, &state)
     {

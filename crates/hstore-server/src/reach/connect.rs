@@ -7,11 +7,11 @@ use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
 
+use crate::discovery::{Candidate, ResolveError};
 use hstore_client::local::RunningNode;
 use hstore_client::{
     AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Race, Tls,
 };
-use hstore_discovery::{Candidate, ResolveError};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, timeout_at};
@@ -218,7 +218,7 @@ pub(crate) async fn resolve_host(host: &str) -> Result<Vec<Candidate>, CommandEr
     // As in the listen addresses, a bare port means this machine.
     let local =
         (bare.starts_with(':') && !bare.starts_with("::")).then(|| format!("127.0.0.1{bare}"));
-    let resolved = hstore_discovery::resolve(local.as_deref().unwrap_or(bare), CLIENT_PORT).await;
+    let resolved = crate::discovery::resolve(local.as_deref().unwrap_or(bare), CLIENT_PORT).await;
     resolved.map_err(|error| match error {
         ResolveError::Invalid(_) if host.contains('@') => {
             command_error!(

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::discovery::Candidate;
 use futures::future::join_all;
 use hstore_client::dns::await_lookup;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
@@ -13,7 +14,6 @@ use hstore_client::{AdminClient, AdminError, MemberRef, Race};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_core::settings::is_node_name;
-use hstore_discovery::Candidate;
 use hstore_proto::hstore::v1::{ClusterDescription, Member, MemberStatus, Role};
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use hstore_runtime::telemetry::process::open_files_max;
 use hstore_runtime::{raise_open_file_limit, workers};
-use hstore_telemetry::process::open_files_max;
 use hstore_term::{CommandError, command_error};
 
 pub(crate) const HINT: &str = "raise the open file limit: set LimitNOFILE=65536 in the systemd unit, or run \

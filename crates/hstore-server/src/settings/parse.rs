@@ -15,8 +15,8 @@ use hstore_runtime::dynamic_settings;
 use hstore_runtime::dynamic_settings::options::{
     AUDIT_PREFIXES, AUDIT_READ_PREFIXES, OFF, OPTIONS,
 };
-use hstore_telemetry::logging::{self, LogFile, LogFormat};
-use hstore_telemetry::otlp;
+use hstore_runtime::telemetry::logging::{self, LogFile, LogFormat};
+use hstore_runtime::telemetry::otlp;
 use hstore_term::text::split_list;
 use hstore_term::units::{format_bytes, format_duration, parse_bytes};
 

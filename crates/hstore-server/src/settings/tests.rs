@@ -114,7 +114,10 @@ fn defaults_are_valid_and_match_etcd_limits() {
     assert_eq!(settings.cache_bytes, 64 << 20);
     assert!(!settings.insecure);
     assert_eq!(settings.otlp_endpoint, None);
-    assert_eq!(settings.trace_ratio, hstore_telemetry::otlp::RATIO_ONE);
+    assert_eq!(
+        settings.trace_ratio,
+        hstore_runtime::telemetry::otlp::RATIO_ONE
+    );
 }
 
 #[test]

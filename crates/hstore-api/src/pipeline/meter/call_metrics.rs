@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hstore_node::ResponsePermit;
-use hstore_telemetry::metrics::{Counter, Histogram, versions};
-use hstore_telemetry::otlp::TracedCall;
+use hstore_runtime::telemetry::metrics::{Counter, Histogram, versions};
+use hstore_runtime::telemetry::otlp::TracedCall;
 use http_body::{Frame, SizeHint};
 use hyper::{HeaderMap, Response};
 use tonic::body::Body;

@@ -17,7 +17,7 @@ use hstore_core::user_limit::UserLimit;
 use hstore_node::Node;
 use hstore_proto::status;
 use hstore_runtime::dynamic_settings::options::{USER_REQUEST_RATE, USER_WATCHES};
-use hstore_telemetry::metrics::Counter;
+use hstore_runtime::telemetry::metrics::Counter;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hstore_core::auth::{Identity, Principal, Proof};
-use hstore_telemetry::logging::{self, LogFormat, RECENT};
+use hstore_runtime::telemetry::logging::{self, LogFormat, RECENT};
 
 use super::summary::{Summary, Work};
 use super::tracker::prefix_of;

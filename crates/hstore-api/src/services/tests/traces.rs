@@ -5,8 +5,10 @@ use std::task::{Context, Poll};
 
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
 use hstore_proto::etcdserverpb::{LeaseKeepAliveRequest, PutRequest};
-use hstore_telemetry::otlp::wire::{ExportRequest, ExportResponse, Span};
-use hstore_telemetry::otlp::{EXPORTED, Exporter, RATIO_ONE, TRACEPARENT, Tracer, endpoint};
+use hstore_runtime::telemetry::otlp::wire::{ExportRequest, ExportResponse, Span};
+use hstore_runtime::telemetry::otlp::{
+    EXPORTED, Exporter, RATIO_ONE, TRACEPARENT, Tracer, endpoint,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

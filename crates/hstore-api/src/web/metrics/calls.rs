@@ -1,10 +1,9 @@
 //! gRPC server metrics.
 
-use hstore_telemetry::metrics::versions::client_versions;
+use hstore_runtime::telemetry::metrics::versions::client_versions;
 
 use super::text::{Kind, TextEncoder};
-use crate::methods::Shape;
-use crate::methods::{METHODS, Method};
+use crate::methods::{METHODS, Method, Shape};
 use crate::pipeline::meter::call_metrics::{CALLS, CODES, MethodMetrics};
 
 /// Writes RPC counts, status codes, latencies and traffic.

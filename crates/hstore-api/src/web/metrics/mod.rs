@@ -21,8 +21,8 @@ mod user_limits;
 
 use hstore_doctor::Takeover;
 use hstore_node::Node;
-use hstore_telemetry::logging;
-use hstore_telemetry::otlp::{DROPPED, EXPORTED};
+use hstore_runtime::telemetry::logging;
+use hstore_runtime::telemetry::otlp::{DROPPED, EXPORTED};
 use hstore_tls::Security;
 use hyper::Response;
 use tonic::body::Body;

@@ -3,7 +3,7 @@
 use hstore_core::alarm::AlarmKind;
 use hstore_core::id::NodeId;
 use hstore_node::{NodeStatus, Role, RoundTrips};
-use hstore_telemetry::metrics::{
+use hstore_runtime::telemetry::metrics::{
     FILE_SYNC, LEADER_CHANGES, LOG_SYNC, PEERS, PROPOSALS_FAILED, PeerMeter, STORE_COMMIT, Snapshot,
 };
 
@@ -261,7 +261,7 @@ pub(super) fn write_peers(trips: &[(NodeId, RoundTrips)], text: &mut TextEncoder
 
 /// Writes the disk's space and latency histograms.
 pub(super) fn write_disk(text: &mut TextEncoder) {
-    if let Some((free, total)) = hstore_telemetry::metrics::disk_space() {
+    if let Some((free, total)) = hstore_runtime::telemetry::metrics::disk_space() {
         text.gauge(
             "hstore_disk_free_bytes",
             "Space available to the data directory.",

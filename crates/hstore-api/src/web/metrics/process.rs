@@ -1,6 +1,6 @@
 //! Process metrics. Values that the operating system does not report are omitted.
 
-use hstore_telemetry::process::{Stat, open_files, open_files_max};
+use hstore_runtime::telemetry::process::{Stat, open_files, open_files_max};
 use hstore_term::platform::boot_time;
 
 use super::text::TextEncoder;

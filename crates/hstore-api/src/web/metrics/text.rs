@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use hstore_telemetry::metrics::Snapshot;
+use hstore_runtime::telemetry::metrics::Snapshot;
 
 /// The type of a metric family.
 #[derive(Clone, Copy, Debug)]

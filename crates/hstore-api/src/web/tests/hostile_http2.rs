@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::{self, SendRequest};
 use hstore_proto::etcdserverpb::RangeResponse;
-use hstore_telemetry::metrics::Counter;
+use hstore_runtime::telemetry::metrics::Counter;
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

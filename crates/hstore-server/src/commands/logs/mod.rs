@@ -7,11 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use hstore_backup::restore::timestamp;
-use hstore_client::AdminClient;
-use hstore_client::MemberRef;
 use hstore_client::v1::LogLine;
+use hstore_client::{AdminClient, MemberRef};
 use hstore_runtime::StartRecord;
-use hstore_telemetry::logging;
+use hstore_runtime::telemetry::logging;
 use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, escape, output};
 use serde_json::json;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use hstore_core::auth::TokenKey;
 use hstore_etcd_snapshot::{Contents, EtcdSnapshot, is_etcd_directory};
+use hstore_runtime::telemetry::logging::{self, LogFormat};
 use hstore_storage::os::OsDisk;
-use hstore_telemetry::logging::{self, LogFormat};
 use hstore_term::{CommandError, Exit, command_error, escape, output};
 use serde_json::json;
 

@@ -1,18 +1,18 @@
 //! An empty node waits until it joins the cluster of its seeds or, with `--bootstrap-expect`, founds
-//! it. The rules and their safety argument are in [`hstore_discovery::bootstrap`].
+//! it. The rules and their safety argument are in [`crate::discovery::bootstrap`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::discovery::bootstrap::{Agreement, Decision, SeedResult};
 use futures::future::join_all;
 use hstore_api::WaitingApi;
 use hstore_client::CLIENT_PORT;
 use hstore_client::local::Registry;
 use hstore_client::v1::ProbeResponse;
 use hstore_core::error::ErrorCode;
-use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
 use hstore_runtime::data_dir::first_free;
 use hstore_term::CommandError;
 use hstore_tls::Security;

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::discovery::Candidate;
 use futures::future::join_all;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
 use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls, UNKNOWN_CA_HINT};
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
-use hstore_discovery::Candidate;
 use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};

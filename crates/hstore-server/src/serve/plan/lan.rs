@@ -7,11 +7,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::discovery::LanNode;
 use futures::future::join_all;
 use hstore_client::AdminClient;
 use hstore_core::id::ClusterId;
 use hstore_core::settings::is_node_name;
-use hstore_discovery::LanNode;
 use hstore_proto::metadata::decode_cluster_id;
 use hstore_term::{CommandError, ErrorCode};
 

@@ -64,7 +64,7 @@ impl Locator<'_> {
                         && !self.is_secure()
                         && !self.settings.insecure =>
                 {
-                    let nodes = hstore_discovery::browse(BROWSE_TIME).await;
+                    let nodes = crate::discovery::browse(BROWSE_TIME).await;
                     return Err(lan::explain(error, nodes, self.settings.cluster.as_deref()).await);
                 }
                 result => return result,
@@ -137,7 +137,7 @@ impl Locator<'_> {
     /// Returns the addresses of nodes on the local network. With credentials, the nodes of
     /// unrelated clusters are left out, since their rejection would end a wait.
     async fn browse(&self, is_secure: bool) -> Vec<String> {
-        let nodes = hstore_discovery::browse(BROWSE_TIME).await.into_iter();
+        let nodes = crate::discovery::browse(BROWSE_TIME).await.into_iter();
         let related = nodes.map(async |node| {
             let host = node.address.to_string();
             if is_secure {

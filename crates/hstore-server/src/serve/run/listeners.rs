@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::discovery::Advertisement;
 use hstore_api::{Api, ApiConfig, ApiContext, ThreadedListener};
-use hstore_discovery::Advertisement;
 use hstore_runtime::{ConnectionThreads, StartRecord};
 use hstore_term::CommandError;
 use tokio::net::TcpListener;

@@ -5,7 +5,7 @@
 //! node.
 
 use hstore_client::local::{Registry, RunningNode};
-use hstore_telemetry::logging;
+use hstore_runtime::telemetry::logging;
 
 use super::server::RunningServer;
 

@@ -14,7 +14,7 @@ use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValu
 use hstore_core::version::ClusterVersion;
 use hstore_node::{JoinProgress, Node, Stage};
 use hstore_runtime::data_dir;
-use hstore_telemetry::logging;
+use hstore_runtime::telemetry::logging;
 use hstore_term::CommandError;
 use hstore_tls::{JoinToken, Port};
 use tokio::time::{Instant, sleep, timeout};

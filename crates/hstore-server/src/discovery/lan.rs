@@ -22,23 +22,23 @@ const NODES_MAX: usize = 256;
 
 /// One advertised address of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LanNode {
+pub(crate) struct LanNode {
     /// The advertised cluster name.
-    pub cluster_name: String,
+    pub(crate) cluster_name: String,
     /// The advertised cluster ID.
-    pub cluster_id: String,
+    pub(crate) cluster_id: String,
     /// The node's client address.
-    pub address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 /// The reason that a node cannot be advertised.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot advertise this node with multicast DNS: {0}")]
-pub struct AdvertiseError(#[from] mdns_sd::Error);
+pub(crate) struct AdvertiseError(#[from] mdns_sd::Error);
 
 /// Advertises a node until it is dropped.
 #[derive(Debug)]
-pub struct Advertisement {
+pub(crate) struct Advertisement {
     _daemon: Daemon,
 }
 
@@ -46,7 +46,7 @@ impl Advertisement {
     /// Advertises the node named `instance`, whose client listener is bound to `client`.
     ///
     /// A node bound to one IP address is advertised only on that address's interface.
-    pub fn start(
+    pub(crate) fn start(
         instance: &str,
         cluster_name: &str,
         cluster_id: &str,
@@ -89,7 +89,7 @@ impl Advertisement {
 /// Returns the nodes that respond within `duration`, ordered by cluster and with IPv4 first.
 ///
 /// If multicast is unavailable, this logs the cause and returns no nodes.
-pub async fn browse(duration: Duration) -> Vec<LanNode> {
+pub(crate) async fn browse(duration: Duration) -> Vec<LanNode> {
     try_browse(Instant::now() + duration)
         .await
         .unwrap_or_else(|error| {

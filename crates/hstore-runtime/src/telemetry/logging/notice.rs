@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use super::LogFormat;
 
 const MESSAGE: &str = "dropped log lines because the destination did not accept them";
-const TARGET: &str = "hstore_telemetry::logging";
+const TARGET: &str = "hstore_runtime::telemetry::logging";
 
 /// Returns the notice in `format`, or in etcd's format if there is none.
 pub(super) fn in_format(format: Option<LogFormat>) -> Notice {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
+use crate::discovery::bootstrap::{Agreement, Decision, SeedResult};
 use hstore_proto::hstore::v1::ProbeResponse;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -2,10 +2,11 @@
 //!
 //! Discovery grants no trust: it yields addresses, and the caller authenticates the nodes there.
 
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 mod dns;
 mod lan;
+#[cfg(test)]
+mod tests;
 
-pub use dns::service_hosts;
-pub use dns::{Candidate, ResolveError, resolve};
-pub use lan::{AdvertiseError, Advertisement, LanNode, browse};
+pub(crate) use dns::{Candidate, ResolveError, resolve, service_hosts};
+pub(crate) use lan::{AdvertiseError, Advertisement, LanNode, browse};

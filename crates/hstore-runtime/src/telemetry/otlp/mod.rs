@@ -32,7 +32,7 @@ pub use context::{TRACEPARENT, TRACESTATE};
 pub use export::{Exporter, endpoint};
 use wire::Span;
 
-use crate::metrics::Counter;
+use crate::telemetry::metrics::Counter;
 
 /// Spans accepted by the collector.
 pub static EXPORTED: Counter = Counter::new();

@@ -11,7 +11,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
-use hstore_net::dns::{LOOKUP_TIMEOUT, Resolver, resolver_config};
+use hstore_client::dns::{LOOKUP_TIMEOUT, Resolver, resolver_config};
 use tokio::time::timeout;
 
 /// A seed with more SRV records or addresses is rejected. Truncating the list could hide a node
@@ -20,16 +20,16 @@ const CANDIDATES_MAX: usize = 64;
 
 /// One address of a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     /// `HOST:PORT` as in the seed or its SRV record. TLS verifies this host.
-    pub host: String,
+    pub(crate) host: String,
     /// The address to connect to.
-    pub address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 /// The reason that a seed has no addresses.
 #[derive(Debug, thiserror::Error)]
-pub enum ResolveError {
+pub(crate) enum ResolveError {
     /// The seed is malformed, so a retry cannot succeed.
     #[error("invalid seed {0:?}; use HOST, HOST:PORT, [IPV6]:PORT or srv:NAME")]
     Invalid(String),
@@ -54,7 +54,7 @@ pub enum ResolveError {
 ///
 /// `NAME` is the full record name, such as `_hstore._tcp.example.com`. All of its targets are
 /// returned, regardless of priority. Targets that do not resolve are skipped, unless none does.
-pub async fn resolve(seed: &str, default_port: u16) -> Result<Vec<Candidate>, ResolveError> {
+pub(crate) async fn resolve(seed: &str, default_port: u16) -> Result<Vec<Candidate>, ResolveError> {
     let lookup = async {
         match seed.strip_prefix("srv:") {
             Some("") => Err(ResolveError::Invalid(seed.to_owned())),
@@ -115,7 +115,7 @@ async fn resolve_host(host: &str, port: u16) -> Result<Vec<Candidate>, ResolveEr
 }
 
 /// Returns the `HOST:PORT` of each SRV record of `name`, whether or not its target resolves.
-pub async fn service_hosts(name: &str) -> Result<Vec<String>, ResolveError> {
+pub(crate) async fn service_hosts(name: &str) -> Result<Vec<String>, ResolveError> {
     let (_resolver, targets) = timeout(LOOKUP_TIMEOUT, query_service(name))
         .await
         .map_err(|_| ResolveError::Timeout(name.to_owned()))??;

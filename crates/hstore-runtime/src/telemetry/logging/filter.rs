@@ -6,14 +6,15 @@ use tracing_subscriber::filter::LevelFilter;
 /// Libraries that can be named without a level, which enables all of their output.
 const LIBRARIES: [&str; 6] = ["h2", "hyper", "openraft", "sled", "tonic", "tower"];
 
-/// Target prefixes under `hstore_server` and the targets in its library crates that they also select.
-/// Stored filters name `hstore_server` for all of this code.
-const ALIASES: [(&str, &str); 9] = [
+/// Target prefixes and the further targets that they select. Stored filters name `hstore_server` for
+/// its library crates too, and name code that has moved.
+const ALIASES: [(&str, &str); 10] = [
     ("hstore_server", "hstore_api"),
     ("hstore_server", "hstore_demo"),
     ("hstore_server", "hstore_import"),
     ("hstore_server", "hstore_runtime"),
-    ("hstore_server", "hstore_telemetry"),
+    ("hstore_telemetry", "hstore_runtime::telemetry"),
+    ("hstore_discovery", "hstore_server::discovery"),
     ("hstore_server::demo", "hstore_demo"),
     ("hstore_server::doors", "hstore_api::listener"),
     ("hstore_server::import", "hstore_import"),
@@ -121,7 +122,7 @@ mod tests {
                     enabled!(target: "hstore_server::serve", Level::INFO),
                     enabled!(target: "hstore_api::listener", Level::INFO),
                     enabled!(target: "hstore_runtime::peer", Level::INFO),
-                    enabled!(target: "hstore_telemetry::otlp", Level::INFO),
+                    enabled!(target: "hstore_runtime::telemetry::otlp", Level::INFO),
                     enabled!(target: "hstore_import::source", Level::INFO),
                     enabled!(target: "hstore_demo::node", Level::INFO),
                     enabled!(target: "hstore_node::raft", Level::INFO),

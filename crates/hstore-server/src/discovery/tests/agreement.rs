@@ -1,7 +1,7 @@
 //! Checks single decisions of a bootstrap and the reasons that they give.
 
-use hstore_discovery::Candidate;
-use hstore_discovery::bootstrap::{Agreement, Decision, SeedResult};
+use crate::discovery::Candidate;
+use crate::discovery::bootstrap::{Agreement, Decision, SeedResult};
 use hstore_proto::hstore::v1::ProbeResponse;
 
 fn empty(incarnation: u64) -> ProbeResponse {

@@ -31,7 +31,7 @@
 //!
 //! Counting empty nodes is not enough. Responses are stale by the time they are used: after a wipe,
 //! two nodes could each be the lowest of the set that it saw, or a node that responded as empty
-//! could be about to join. `tests/it/simulation.rs` checks the rule, and that weaker ones fail.
+//! could be about to join. `tests/simulation.rs` checks the rule, and that weaker ones fail.
 //!
 //! Machines that the seeds do not name are outside this guarantee, such as members added later or
 //! nodes missing from DNS.
@@ -40,11 +40,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hstore_proto::hstore::v1::ProbeResponse;
 
-use crate::Candidate;
+use crate::discovery::Candidate;
 
 /// One empty node's view of a bootstrap. It is not stored; a restarted node begins with a new one.
 #[derive(Clone, Debug)]
-pub struct Agreement {
+pub(crate) struct Agreement {
     incarnation: u64,
     expect: u32,
     /// Empty if any name is acceptable.
@@ -55,16 +55,16 @@ pub struct Agreement {
 
 /// The responses from one seed in one round.
 #[derive(Clone, Debug, Default)]
-pub struct SeedResult {
+pub(crate) struct SeedResult {
     /// The seed, as shown in the log.
-    pub seed: String,
+    pub(crate) seed: String,
     /// Empty if the seed did not resolve or respond.
-    pub responses: Vec<ProbeResponse>,
+    pub(crate) responses: Vec<ProbeResponse>,
 }
 
 /// The outcome of a round.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// This node founds the cluster.
     Found,
     /// The cluster exists. These responses are from its nodes.
@@ -78,7 +78,7 @@ pub enum Decision {
 impl Agreement {
     /// Starts a bootstrap of `expect` nodes. An empty `cluster_name` joins a cluster of any name.
     /// A node that expects 0 nodes only joins, and keeps the nodes whose seed it is from founding.
-    pub fn new(own_incarnation: u64, expect: u32, cluster_name: String) -> Self {
+    pub(crate) fn new(own_incarnation: u64, expect: u32, cluster_name: String) -> Self {
         Self {
             incarnation: own_incarnation,
             expect,
@@ -88,12 +88,12 @@ impl Agreement {
     }
 
     /// Returns the value to publish in [`ProbeResponse::observed`] after each round.
-    pub fn observed(&self) -> Vec<u64> {
+    pub(crate) fn observed(&self) -> Vec<u64> {
         self.observed.clone()
     }
 
     /// Decides on the results of probing every seed once.
-    pub fn round(&mut self, results: &[SeedResult]) -> Decision {
+    pub(crate) fn round(&mut self, results: &[SeedResult]) -> Decision {
         let published = std::mem::take(&mut self.observed);
         if let Some(decision) = self.existing_cluster(results) {
             return decision;
@@ -192,7 +192,10 @@ impl SeedResult {
     /// One name can stand for several machines, and a silent one may hold a cluster, so each address
     /// must respond. The exception is an address family in which a host does not respond at all
     /// while it does in the other, since those are taken to be the same machines.
-    pub fn per_address(seed: &str, probes: &[(Candidate, Option<ProbeResponse>)]) -> Vec<Self> {
+    pub(crate) fn per_address(
+        seed: &str,
+        probes: &[(Candidate, Option<ProbeResponse>)],
+    ) -> Vec<Self> {
         let responds = |host: &str, is_ipv4: bool| {
             probes.iter().any(|(other, response)| {
                 other.host == host && other.address.is_ipv4() == is_ipv4 && response.is_some()
