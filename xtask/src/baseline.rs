@@ -103,7 +103,8 @@ impl Baseline {
             .collect();
         let mut regressed = Vec::new();
         for measurement in measurements {
-            let (name, now) = (measurement.name.as_str(), measurement.value);
+            let name = measurement.name.as_str();
+            let now = measurement.value;
             let Some(before) = baseline.get(name).copied() else {
                 println!("{name:<20} {now:>8}  no baseline");
                 regressed.push(name);

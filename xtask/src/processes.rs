@@ -42,7 +42,8 @@ pub(crate) fn children_cpu() -> Result<Duration> {
 
 /// Kills a process and its descendants. A signal to its group would miss nodes, which have their own.
 pub(crate) fn kill_tree(root: u32) -> Result<()> {
-    let (all, mut pending) = (list()?, vec![root]);
+    let all = list()?;
+    let mut pending = vec![root];
     while let Some(id) = pending.pop() {
         pending.extend(all.iter().filter(|it| it.parent == id).map(|it| it.id));
         if let Some(pid) = Pid::from_raw(id as i32) {
@@ -68,7 +69,8 @@ fn read_entry(id: u32) -> Option<Entry> {
 
 fn parse_row(row: &str) -> Option<Entry> {
     let mut words = row.split_whitespace();
-    let (id, parent) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let id = words.next()?.parse().ok()?;
+    let parent = words.next()?.parse().ok()?;
     words.next().filter(|state| !state.starts_with('Z'))?;
     let command = words.collect::<Vec<_>>().join(" ");
     Some(Entry {

@@ -69,7 +69,8 @@ pub(crate) enum Size {
 
 /// Returns the name of each run, and its arguments of `cargo`. The runs of a task are numbered.
 pub(crate) fn runs() -> Vec<(String, String)> {
-    let (mut runs, mut counts) = (Vec::new(), BTreeMap::new());
+    let mut runs = Vec::new();
+    let mut counts = BTreeMap::new();
     for run in OWN_RUNS.iter().chain(RUNS) {
         let task = run.split(' ').next().unwrap_or_default();
         let number = counts.entry(task).or_insert(0);

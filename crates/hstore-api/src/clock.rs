@@ -79,7 +79,8 @@ async fn log_problems(node: &Node, security: &Security) {
                 _ => continue,
             };
             if is_new(certificate.fingerprint) {
-                let (role, file) = (certificate.role, certificate.file);
+                let role = certificate.role;
+                let file = certificate.file;
                 tracing::warn!(
                     role,
                     file,
@@ -99,7 +100,8 @@ async fn log_problems(node: &Node, security: &Security) {
 
 /// Returns the node's reports for `doctor`.
 pub(crate) async fn problems(node: &Node) -> Vec<String> {
-    let (time, mut problems) = (node.cluster_time(), Vec::new());
+    let time = node.cluster_time();
+    let mut problems = Vec::new();
     if time.is_disputed {
         problems.push(clocks::DISAGREEMENT.to_owned());
     }

@@ -303,7 +303,8 @@ impl ConnectionSlot {
 
     /// Moves a surplus connection to a regular slot that is free or idle. Returns whether it has one.
     pub(crate) fn promote(&self) -> bool {
-        let (slots, mut table) = (&self.slots, self.slots.table());
+        let slots = &self.slots;
+        let mut table = self.slots.table();
         if self.is_surplus()
             && (table.regular_len() < slots.capacity.regular() || table.evict_idle(slots.now_ms()))
         {
@@ -417,9 +418,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_in_flight_protects_only_an_authorized_connection() {
-        let (slots, pools) = (ConnectionSlots::new(), crate::memory::Pools::new(None, 0));
+        let slots = ConnectionSlots::new();
+        let pools = crate::memory::Pools::new(None, 0);
         for is_authorized in [false, true] {
-            let (slot, account) = (slots.register(), Arc::new(pools.account()));
+            let slot = slots.register();
+            let account = Arc::new(pools.account());
             slot.set_account(&account);
             if is_authorized {
                 account.trust();
@@ -434,7 +437,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_longest_idle_connection_and_never_a_busy_one() {
         let slots = ConnectionSlots::new();
-        let (busy, first, second) = (slots.register(), slots.register(), slots.register());
+        let busy = slots.register();
+        let first = slots.register();
+        let second = slots.register();
         let request = busy.begin_request();
         let evicted = || [&busy, &first, &second].map(|slot| slot.eviction().is_cancelled());
         advance(Duration::from_millis(9_999)).await;

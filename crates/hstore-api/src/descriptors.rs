@@ -118,7 +118,8 @@ impl Share {
     }
 
     fn describe(&self) -> String {
-        let (kind, max) = (self.kind, self.max());
+        let kind = self.kind;
+        let max = self.max();
         let remedy = match kind {
             "client" if max >= CONFIGURED.load(Relaxed) => {
                 "raise max-connections (HSTORE_MAX_CONNECTIONS)"
@@ -176,7 +177,9 @@ fn rebalance() {
     let limit = limit();
     let counted = || SHARES.iter().map(|share| share.open()).sum::<usize>();
     // Connections that open or close during the measurement must not be taken for files.
-    let (before, open, after) = (counted(), open_files(), counted());
+    let before = counted();
+    let open = open_files();
+    let after = counted();
     let open = match open {
         Some(open) => open as usize,
         // Before Linux 6.2, the measurement itself needs a descriptor.
@@ -211,7 +214,8 @@ pub(crate) fn forwarding_clients_max() -> usize {
 }
 
 fn storage_problem() -> Option<String> {
-    let (others, limit) = (OTHERS.load(Relaxed), limit());
+    let others = OTHERS.load(Relaxed);
+    let limit = limit();
     (others > limit / 2).then(|| format!(
         "open file limit: storage and peers use {others} of {limit} descriptors; raise the limit \
              (LimitNOFILE) before the data grows further"))

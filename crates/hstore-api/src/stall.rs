@@ -132,7 +132,8 @@ mod tests {
     use super::*;
 
     async fn seconds_until_stalled(delivery: &Delivery) -> u64 {
-        let (started_at, mut timer) = (Instant::now(), StallTimer::default());
+        let started_at = Instant::now();
+        let mut timer = StallTimer::default();
         while timer.checks < CHECKS_MAX {
             poll_fn(|context| timer.poll_check(context, delivery)).await;
         }

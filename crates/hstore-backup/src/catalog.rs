@@ -158,7 +158,8 @@ impl Catalog {
                     range.last.revision = range.last.revision.max(point.revision);
                 }
                 _ => {
-                    let (first, last) = (point, point);
+                    let first = point;
+                    let last = point;
                     let mut range = Range { first, last };
                     for segment in self.segments_after(point.index) {
                         range.extend(segment.name.last);
@@ -198,9 +199,11 @@ impl Catalog {
     pub(crate) fn overlapping(&self, index: LogIndex) -> Vec<Object<SegmentName>> {
         let segments = self.segments.iter();
         let mut segments = segments.filter(|it| it.name.last.index >= index).peekable();
-        let (mut overlapping, mut end) = (Vec::new(), None);
+        let mut overlapping = Vec::new();
+        let mut end = None;
         while let Some(segment) = segments.next() {
-            let (first, last) = (segment.name.first, segment.name.last.index);
+            let first = segment.name.first;
+            let last = segment.name.last.index;
             if Some(first) <= end || segments.peek().is_some_and(|it| it.name.first <= last) {
                 overlapping.push(*segment);
             }
@@ -223,7 +226,8 @@ impl Catalog {
         let mut next = oldest.name.point.index.0 + 1;
         let mut add = |first: u64, last: u64| {
             if first <= last {
-                let (first, last) = (LogIndex(first), LogIndex(last));
+                let first = LogIndex(first);
+                let last = LogIndex(last);
                 gaps.push(Gap { first, last });
             }
         };
@@ -298,7 +302,8 @@ mod tests {
     }
 
     fn snapshot(index: u64) -> ObjectName {
-        let (cluster, point) = (CLUSTER, point(index));
+        let cluster = CLUSTER;
+        let point = point(index);
         ObjectName::Snapshot(SnapshotName { cluster, point })
     }
 

@@ -84,7 +84,8 @@ pub(crate) fn value_name(argument: &Arg) -> Option<&str> {
 }
 
 fn script(shell: Shell, mut grammar: Command) -> String {
-    let (program, mut script) = (grammar.get_name().to_owned(), Vec::new());
+    let program = grammar.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(shell, &mut grammar, &program, &mut script);
     let script = String::from_utf8_lossy(&script);
     // In bash and zsh, the first function is the entry point.
@@ -111,7 +112,8 @@ async fn names(grammar: Command, line: &str, manages_nodes: bool) -> Option<Stri
     let matches = grammar
         .try_get_matches_from_mut(line.split_whitespace())
         .ok()?;
-    let (mut command, mut matches) = (&grammar, &matches);
+    let mut command = &grammar;
+    let mut matches = &matches;
     while let Some((name, inner)) = matches.subcommand() {
         (command, matches) = (command.find_subcommand(name)?, inner);
     }

@@ -18,10 +18,8 @@ const NEEDS_LEN_MAX: usize = 400;
 
 /// Adds what a request needs to its failure, if that is a denial without a more specific cause.
 pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) -> Failure {
-    let (code, is_generic) = (
-        ErrorCode::PermissionDenied,
-        !failure.has_cause(Cause::Specific),
-    );
+    let code = ErrorCode::PermissionDenied;
+    let is_generic = !failure.has_cause(Cause::Specific);
     match (failure.code() == code && is_generic).then(needs).flatten() {
         Some(needs) => {
             let needs = text::excerpt(&needs, NEEDS_LEN_MAX);

@@ -44,7 +44,9 @@ impl Glob {
 
     pub(crate) fn matches(&self, key: &[u8]) -> bool {
         // After a mismatch, only the last star needs to consume more.
-        let (mut index, mut offset, mut retry) = (0, 0, None);
+        let mut index = 0;
+        let mut offset = 0;
+        let mut retry = None;
         while offset < key.len() {
             match (self.0.get(index), retry) {
                 (Some(Token::Star), _) => (index, retry) = (index + 1, Some((index, offset + 1))),
@@ -83,7 +85,8 @@ impl Token {
 /// Parses the text after a `[`, and returns the rest after the `]`.
 fn parse_class(text: &[u8]) -> Option<(Token, &[u8])> {
     let is_negated = matches!(text.first(), Some(b'^' | b'!'));
-    let (mut text, mut ranges) = (&text[usize::from(is_negated)..], Vec::new());
+    let mut text = &text[usize::from(is_negated)..];
+    let mut ranges = Vec::new();
     loop {
         let (range, rest) = match text {
             [] => return None,

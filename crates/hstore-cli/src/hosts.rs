@@ -139,7 +139,8 @@ fn select_hosts(
 fn format_choices(clusters: &BTreeMap<String, Vec<RunningNode>>) -> String {
     let choice = |nodes: &Vec<RunningNode>| {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        let (host, cluster) = (&nodes[0].client_address, &nodes[0].cluster_name);
+        let host = &nodes[0].client_address;
+        let cluster = &nodes[0].cluster_name;
         format!(
             "\n  --host {host}   cluster {cluster} ({})",
             names.join(", ")

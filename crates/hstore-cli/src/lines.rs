@@ -53,10 +53,8 @@ impl<R: Read> Lines<R> {
         loop {
             let buffer = self.source.fill_buf()?;
             let position = memchr::memchr2(b'\n', end, buffer);
-            let (length, found) = (
-                position.unwrap_or(buffer.len()),
-                position.map(|at| buffer[at]),
-            );
+            let length = position.unwrap_or(buffer.len());
+            let found = position.map(|at| buffer[at]);
             if (line.len() + length) as u64 > INPUT_BYTES_MAX {
                 return Err(io::Error::other("the line exceeds the 64 MiB limit"));
             }

@@ -52,8 +52,9 @@ pub(crate) async fn replace_members(
     let Ok(view) = client.describe().await else {
         return Ok(None);
     };
-    let (members, is_single, mut cluster) =
-        (client.members_of(&view).await, hosts.len() == 1, None);
+    let members = client.members_of(&view).await;
+    let is_single = hosts.len() == 1;
+    let mut cluster = None;
     for host in hosts {
         if let Some(member) = members.iter().rfind(|member| member.name == *host) {
             cluster = member.cluster;

@@ -40,7 +40,8 @@ pub(crate) fn resolve_among(
     registry: &Registry,
     local: &[RunningNode],
 ) -> Result<Target, Failure> {
-    let (store, mut given) = (Store::for_current_user(), global.settings());
+    let store = Store::for_current_user();
+    let mut given = global.settings();
     if global.context.is_none() {
         given = given.or(environment());
     }

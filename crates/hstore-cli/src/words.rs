@@ -54,7 +54,8 @@ pub(crate) fn command_end(text: &str, quotes_span_lines: bool) -> Option<usize> 
         lexer.rest = lexer
             .rest
             .trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
-        let (start, rest) = (lexer.offset(), lexer.rest);
+        let start = lexer.offset();
+        let rest = lexer.rest;
         if let Some(rest) = rest.strip_prefix("\\\n").filter(|_| quotes_span_lines) {
             lexer.rest = rest;
             continue;
@@ -80,7 +81,8 @@ pub(crate) fn command_end(text: &str, quotes_span_lines: bool) -> Option<usize> 
 /// each drive path that could also be read as escapes.
 pub(crate) fn notes(line: &str) -> Vec<String> {
     let mut lexer = Lexer::new(line);
-    let (mut notes, mut previous) = (Vec::new(), "");
+    let mut notes = Vec::new();
+    let mut previous = "";
     while let Some(Ok(word)) = lexer.next_word() {
         let typed = &line[word.start..lexer.offset()];
         let has_password =
@@ -206,7 +208,9 @@ impl<'a> Lexer<'a> {
     /// Consumes a word whose first `len` bytes are taken as typed.
     fn read_word_after(&mut self, len: usize) -> Result<Word, SplitError> {
         let (literal, rest) = self.rest.split_at(len);
-        let (start, mut bytes, mut error) = (self.offset(), Vec::from(literal), None);
+        let start = self.offset();
+        let mut bytes = Vec::from(literal);
+        let mut error = None;
         (self.rest, self.open) = (rest, None);
         while let Some(ch) = self.rest.chars().next() {
             if self.open.is_none() && ch.is_whitespace() {

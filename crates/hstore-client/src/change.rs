@@ -45,7 +45,8 @@ impl Client {
     /// Adds `delta`, which may be negative, to a counter and returns the new value. A missing
     /// counter starts at 0.
     pub async fn increment(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, Error> {
-        let (min, max) = (None, None);
+        let min = None;
+        let max = None;
         let function = Function::Increment { delta, min, max };
         let result = self.change(key, function, Query::NewValue).await?.result;
         let counter = result.as_deref().and_then(parse_integer);
@@ -54,7 +55,8 @@ impl Client {
 
     /// Adds a WebAssembly function, or replaces the one with the same name. Needs the root role.
     pub async fn add_function(&self, name: &str, module: impl Into<Bytes>) -> Result<(), Error> {
-        let (name, module) = (name.to_owned(), module.into());
+        let name = name.to_owned();
+        let module = module.into();
         let request = AddFunctionRequest { name, module };
         let response = rpc!(self, Kind::Write, FunctionsClient::add_function(request));
         response.map(drop).map_err(explain_unsupported)

@@ -43,7 +43,8 @@ macro_rules! rpc {
             let mut service = $service::new(channel).max_decoding_message_size(limit);
             service.$method(request).await
         };
-        let (shared, call_options) = (&$client.shared, $client.call_options());
+        let shared = &$client.shared;
+        let call_options = $client.call_options();
         let result = shared.call($kind, call_options, $request, send).await;
         result.map(|(response, _address)| response)
     }};

@@ -212,7 +212,8 @@ mod tests {
 
     #[test]
     fn merge_prefers_quorum_to_a_higher_term_and_ignores_other_clusters() {
-        let (mut isolated, mut foreign) = (view(1, "0--"), view(3, "333"));
+        let mut isolated = view(1, "0--");
+        let mut foreign = view(3, "333");
         isolated.term = 9;
         foreign.cluster_id = 7;
         assert_eq!(merge(&isolated, &[view(2, "-22"), foreign]), view(2, "022"));

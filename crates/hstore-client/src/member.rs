@@ -144,7 +144,8 @@ impl MemberRef {
             let attempt = connect(address.clone());
             attempts.push(async move { (index, attempt.await) });
         }
-        let (mut race, mut first_error) = (Race::new(attempts), None);
+        let mut race = Race::new(attempts);
+        let mut first_error = None;
         while let Some(finished) = race.next().await {
             match finished {
                 (_, Ok(connected)) => return Ok(connected),

@@ -324,7 +324,8 @@ impl AdminClient {
 
     /// Converts the status of a failed RPC or response stream.
     pub fn status_error(&self, status: &Status) -> AdminError {
-        let (failure, host) = (read(status), &self.host);
+        let failure = read(status);
+        let host = &self.host;
         let (message, hint) = match (failure.origin, failure.detail.rsplit_once(". ")) {
             (Origin::Transport, _) if failure.code == ErrorCode::Unsupported => (
                 format!("{host} responded, but is not an hstore node"),

@@ -55,7 +55,8 @@ impl Client {
         prefix: impl Into<Bytes>,
     ) -> Result<WithRevision<Vec<KeyValue>>, Error> {
         let mut pages = self.pages(KeyRange::prefix(&prefix.into()), Read::default(), None);
-        let (mut revision, mut value) = (Revision(0), Vec::new());
+        let mut revision = Revision(0);
+        let mut value = Vec::new();
         while let Some(mut page) = pages.next().await? {
             revision = page.revision;
             value.append(&mut page.pairs);

@@ -402,7 +402,8 @@ impl Shared {
             DISCOVERY_DEFERRED => self.discovery.store(DISCOVERY_DUE, Ordering::Relaxed),
             DISCOVERY_DUE => {
                 self.discovery.store(DISCOVERY_DONE, Ordering::Relaxed);
-                let (shared, address) = (Arc::clone(self), address.clone());
+                let shared = Arc::clone(self);
+                let address = address.clone();
                 tokio::spawn(async move { shared.discover(&address).await });
             }
             _ => {}

@@ -63,7 +63,8 @@ mod tests {
     #[test]
     fn answered_below_waits_for_the_oldest_open_request() {
         let mut session = Session::new(7, LogIndex(40));
-        let (one, two) = (session.open(), session.open());
+        let one = session.open();
+        let two = session.open();
         assert_eq!((one.sequence, one.acknowledged_below), (1, 1));
         assert_eq!((two.sequence, two.acknowledged_below), (2, 1));
         session.close(&two);

@@ -96,7 +96,8 @@ impl Client {
 
     /// Returns a live node. Unless `serializable` is set, it has applied every acknowledged write.
     async fn snapshot_source(&self, serializable: bool) -> Result<Address, Error> {
-        let (shared, options) = (&self.shared, self.call_options());
+        let shared = &self.shared;
+        let options = self.call_options();
         if serializable {
             let send = |channel, request| async move {
                 MaintenanceClient::new(channel).status(request).await

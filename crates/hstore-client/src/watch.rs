@@ -220,7 +220,8 @@ impl Watch {
                 Ok(None) => (Status::unavailable("the node ended the stream"), false),
                 Err(status) => (status, false),
             };
-            let (address, failure) = (address.clone(), AttemptError::from_status(&failure));
+            let address = address.clone();
+            let failure = AttemptError::from_status(&failure);
             tracing::debug!(%address, message = failure.message, "watch interrupted");
             self.stream = None;
             if failure.is_retryable() {
@@ -292,8 +293,11 @@ impl Watch {
     /// Registers the watch with any available node, which resends a partially received revision.
     async fn open(&mut self) -> Result<(), Error> {
         self.changes.clear();
-        let (shared, request) = (&self.client.shared, self.request.clone());
-        let (cluster, mismatch, mismatched) = (self.cluster, OnceLock::new(), Notify::new());
+        let shared = &self.client.shared;
+        let request = self.request.clone();
+        let cluster = self.cluster;
+        let mismatch = OnceLock::new();
+        let mismatched = Notify::new();
         let send = |channel, request| {
             open(channel, request, cluster).inspect_err(|status| {
                 let failure = AttemptError::from_status(status);

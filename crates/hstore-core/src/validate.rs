@@ -224,7 +224,8 @@ fn end_size(keys: &KeyRange, limits: &Limits) -> Result<(), Violation> {
 }
 
 fn key_size(key: &[u8], limits: &Limits) -> Result<(), Violation> {
-    let (bytes, limit) = (key.len(), limits.key_bytes_max);
+    let bytes = key.len();
+    let limit = limits.key_bytes_max;
     if bytes > limit {
         return Err(Violation::KeyTooLarge { bytes, limit });
     }
@@ -238,7 +239,8 @@ fn txn_level(txn: &Txn, operations: usize, depth: usize, limits: &Limits) -> Res
         let limit = limits.txn_depth_max.min(TXN_DEPTH_CEILING);
         return Err(Violation::TxnTooDeep { limit });
     };
-    let (then, otherwise) = (txn.then.len(), txn.otherwise.len());
+    let then = txn.then.len();
+    let otherwise = txn.otherwise.len();
     let largest = txn.compare.len().max(then).max(otherwise);
     let Some(remaining) = operations.checked_sub(largest) else {
         let limit = limits.txn_operations_max;

@@ -89,7 +89,8 @@ fn pairs(
             format!("no link from {from} to {to}: expected two different nodes from 1 to {nodes}");
         return Err(CommandError::new(ErrorCode::InvalidArgument, message));
     }
-    let (from, to) = (NodeNumber::from(from), NodeNumber::from(to));
+    let from = NodeNumber::from(from);
+    let to = NodeNumber::from(to);
     let mut pairs = vec![(from, to)];
     if both_ways {
         pairs.push((to, from));

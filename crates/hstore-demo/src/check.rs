@@ -46,7 +46,9 @@ pub(super) async fn run(
     for story in stories {
         print(&format!("\n{}", story.title));
         let on_progress = |report: &StoryReport| show(report, print);
-        let (cluster, recorder, client) = (&session.cluster, &session.recorder, &session.client);
+        let cluster = &session.cluster;
+        let recorder = &session.recorder;
+        let client = &session.client;
         reports.push(story::run(story, Pace::Fast, cluster, recorder, client, on_progress).await);
     }
     let audit = session.final_audit().await;

@@ -81,7 +81,9 @@ impl DemoCluster {
         };
         let mut proxy = Proxy::with_filter(crate::owner::is_owners);
         proxy.origins().expect_greetings();
-        let (mut processes, mut clients, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        let mut processes = Vec::new();
+        let mut clients = Vec::new();
+        let mut all = Vec::new();
         for number in 1..=nodes {
             let node = NodeNumber::from(number);
             let bind_error =

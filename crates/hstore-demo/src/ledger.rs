@@ -166,7 +166,8 @@ impl Ledger {
     pub(super) fn record_conflict(&mut self, index: usize, observed: Option<Observation>) {
         let chain = &mut self.chains[index];
         chain.in_flight = None;
-        let (last, unresolved) = (chain.last_revision(), std::mem::take(&mut chain.unresolved));
+        let last = chain.last_revision();
+        let unresolved = std::mem::take(&mut chain.unresolved);
         let newer = observed.as_ref().filter(|seen| seen.revision > last);
         if let Some(number) = newer.and_then(|seen| seen.number)
             && unresolved.contains(&number)

@@ -29,7 +29,8 @@ struct GreetingDialer(u8);
 
 impl Dial for GreetingDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
-        let (connecting, greeting) = (Tcp::default().dial(address), hstore_links::greeting(self.0));
+        let connecting = Tcp::default().dial(address);
+        let greeting = hstore_links::greeting(self.0);
         Box::pin(async move {
             let mut wire = connecting.await?;
             wire.write_all(&greeting).await?;

@@ -267,7 +267,8 @@ async fn probe_node(
         }
     };
     if let Ok((identity, takeover)) = identity {
-        let (id, name) = (identity.cluster_id, identity.cluster_name);
+        let id = identity.cluster_id;
+        let name = identity.cluster_name;
         if id != 0 && member.cluster.is_some_and(|expected| expected.0 != id) {
             let reason = format!("it belongs to the cluster {name} ({id:016x})");
             return Err(Probe::UnknownService(reason));
@@ -337,7 +338,8 @@ async fn admits_anonymous(direct: &Client, member: &MemberRef) -> Option<bool> {
 /// Samples round-trip times, and estimates the clock offset from the fastest sample.
 async fn measure_rtt(direct: &Client, node: &mut NodeFacts) {
     for _ in 0..RTT_SAMPLES {
-        let (started_at, before) = (Instant::now(), now_us());
+        let started_at = Instant::now();
+        let before = now_us();
         node.examination = examination(direct.examine(false).await);
         let rtt = started_at.elapsed();
         let Examination::Completed(response) = &node.examination else {

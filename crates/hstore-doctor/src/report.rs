@@ -27,7 +27,8 @@ impl Diagnosis {
             .iter()
             .map(|it| format!("cluster {}: {}", it.cluster_name, nodes::headline(it)));
         cluster.chain(self.facts.backup().map(|backup| {
-            let (target, age) = (&backup.target, text::duration(backup.age_ms));
+            let target = &backup.target;
+            let age = text::duration(backup.age_ms);
             if backup.restorable {
                 format!("backup {target}: {age} old")
             } else {
@@ -50,7 +51,8 @@ impl Diagnosis {
     /// Describes the local directory, if one was measured.
     pub fn local_disk(&self) -> Option<String> {
         let dir = self.facts.local_disk.as_ref()?;
-        let (sync, free) = (sync_latency(&dir.disk), free_space(&dir.disk));
+        let sync = sync_latency(&dir.disk);
+        let free = free_space(&dir.disk);
         Some(format!(
             "{}   fsync {sync}, {free} free",
             dir.path.display()

@@ -12,7 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns a warning unless all members reach the node that has just acknowledged a revocation.
 pub async fn warning(describe: impl AsyncFn() -> Option<ClusterDescription>) -> Option<String> {
-    let (deadline, mut required) = (Instant::now() + WAIT_MAX, None);
+    let deadline = Instant::now() + WAIT_MAX;
+    let mut required = None;
     while let Some(ClusterDescription { mut members, .. }) = describe().await {
         required = required.or(members.iter().map(|it| it.applied_index).max());
         members.retain(|it| Some(it.applied_index) < required);

@@ -33,11 +33,13 @@ fn decrypt(identities: &Identities, mut file: &[u8]) -> Result<Vec<u8>, CommandE
 
 #[test]
 fn each_recipient_decrypts_a_file_of_the_predicted_size() {
-    let ((a, first), (b, second)) = (key_pair(), key_pair());
+    let (a, first) = key_pair();
+    let (b, second) = key_pair();
     let recipients: Recipients = format!(" {a}, {b}\n").parse().unwrap();
     assert_eq!(recipients.to_string(), format!("{a},{b}"));
     for len in [0, 1, 65_535, 65_536, 65_537, 131_072] {
-        let (plaintext, mut encryptor) = (vec![7; len], Encryptor::new(&recipients));
+        let plaintext = vec![7; len];
+        let mut encryptor = Encryptor::new(&recipients);
         let predicted = encryptor.file_bytes(len as u64);
         let mut file: Vec<u8> = plaintext
             .chunks(40_000)
@@ -53,7 +55,8 @@ fn each_recipient_decrypts_a_file_of_the_predicted_size() {
 
 #[test]
 fn missing_key_wrong_key_and_damage_are_told_apart() {
-    let ((public, identities), (other_public, other)) = (key_pair(), key_pair());
+    let (public, identities) = key_pair();
+    let (other_public, other) = key_pair();
     let file = public
         .parse::<Recipients>()
         .unwrap()

@@ -58,10 +58,8 @@ pub(crate) fn translate(
         Err(error) => return Err(error),
     };
     let listed = members.iter().find(|(name, _)| *name == options.name());
-    let (list, flag) = (
-        options.get("initial-cluster"),
-        options.get("initial-advertise-peer-urls"),
-    );
+    let list = options.get("initial-cluster");
+    let flag = options.get("initial-advertise-peer-urls");
     // The other members dial the listed URL, and verify its host.
     match (listed.map(|member| &member.1), own_peer.as_ref()) {
         // With its scheme, the address outlasts a later start that has only the flag.
@@ -88,7 +86,8 @@ fn listener(url: &Url) -> String {
 }
 
 fn advertise_client(value: &Value, listeners: &[Url], out: &mut Translation) -> Result<(), Error> {
-    let (mut all, origin) = (urls(value)?, &value.origin);
+    let mut all = urls(value)?;
+    let origin = &value.origin;
     out.set("advertise-client-urls", join(&all), Some(value));
     // Where there is room for only one address, it should work from other hosts.
     all.sort_by_key(|url| (url.is_unix, url.is_local()));

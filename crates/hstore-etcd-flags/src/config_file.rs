@@ -76,7 +76,8 @@ impl Reader<'_> {
         if !matches!(node.kind, Kind::Mapping | Kind::Null) {
             return Err(self.error(format!("{name} must consist of `key: value` entries")));
         }
-        let (mut all, mut own) = (Entries::new(), Entries::new());
+        let mut all = Entries::new();
+        let mut own = Entries::new();
         for [key, value] in node.children.as_chunks().0 {
             let text = key.text().unwrap_or_default().to_lowercase();
             if text == "<<" {

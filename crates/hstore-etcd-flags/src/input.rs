@@ -227,7 +227,8 @@ impl Options {
         if self.text(value.flag.name).unwrap_or(default) == value.text {
             return Ok(());
         }
-        let (origin, file) = (value.origin, file.to_owned());
+        let origin = value.origin;
+        let file = file.to_owned();
         if value.flag.row.is_security {
             return Err(Error::ShadowedByFile { origin, file });
         }

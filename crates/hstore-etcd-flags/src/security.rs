@@ -113,7 +113,8 @@ fn auth_token(value: &Value, out: &mut Translation) -> Result<(), Error> {
         Some("jwt") => {}
         _ => return Err(invalid()),
     }
-    let (mut seen, mut lifetime) = (BTreeSet::new(), Duration::from_mins(5));
+    let mut seen = BTreeSet::new();
+    let mut lifetime = Duration::from_mins(5);
     for part in parts {
         match part.split_once('=').ok_or_else(invalid)? {
             (_, "") => {}

@@ -60,7 +60,8 @@ impl Options {
             ..Translation::default()
         };
         for value in self.values.values() {
-            let (origin, reason) = (value.origin.clone(), value.flag.row.note);
+            let origin = value.origin.clone();
+            let reason = value.flag.row.note;
             match value.flag.row.handling {
                 Handling::Copied => out.set(value.flag.name, &value.text, Some(value)),
                 Handling::RefusedWithoutData if !is_member => {
@@ -90,7 +91,8 @@ impl Options {
     }
 
     fn timing(&self, out: &mut Translation) -> Result<(), Error> {
-        let (heartbeat, election) = (self.get("heartbeat-interval"), self.get("election-timeout"));
+        let heartbeat = self.get("heartbeat-interval");
+        let election = self.get("election-timeout");
         let milliseconds = |value: Option<&Value>, default| {
             let parse = |text: &str| go::integer(text).filter(|ms| (1..=50_000).contains(ms));
             let expected = "use a number of milliseconds from 1 to 50000";

@@ -73,7 +73,8 @@ pub(crate) fn load(path: &str) -> Result<Option<Node>, String> {
         return Err("it is larger than 1 MiB".to_owned());
     }
     let text = to_utf8(&bytes).map_err(|error| error.to_string())?;
-    let (mut relaxer, mut adjusted) = (Relaxer::default(), String::new());
+    let mut relaxer = Relaxer::default();
+    let mut adjusted = String::new();
     for line in text.lines() {
         let mut line = line.to_owned();
         relaxer.relax(&mut line);

@@ -164,13 +164,15 @@ fn import_role(machine: &mut Machine, role: &Role) -> Result<bool, AuthRefusal> 
 }
 
 fn import_user(machine: &mut Machine, user: &User) -> Result<(), AuthRefusal> {
-    let (name, password) = (user.name.as_str(), hash_of(user).map(PasswordHash::new));
+    let name = user.name.as_str();
+    let password = hash_of(user).map(PasswordHash::new);
     machine.import_auth(AuthCommand::UserAdd {
         name: name.into(),
         password,
     })?;
     for role in &user.roles {
-        let (user, role) = (name.into(), role.as_str().into());
+        let user = name.into();
+        let role = role.as_str().into();
         match machine.import_auth(AuthCommand::GrantRole { user, role }) {
             // A missing role grants nothing in etcd either.
             Err(AuthRefusal::RoleNotFound) => {}

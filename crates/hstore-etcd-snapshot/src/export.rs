@@ -122,17 +122,20 @@ impl Export {
 
     /// Writes all buckets but that of the records, and returns their root pages.
     fn write_state(&self, pages: &mut Pages) -> Vec<(&'static str, u64)> {
-        let (machine, accounts) = (&self.machine, &self.accounts);
+        let machine = &self.machine;
+        let accounts = &self.accounts;
         // etcd has no gaps, and refuses a skipped revision only if it is compacted.
         let revision = machine.revision_gaps().last_end();
-        let (revision, sub) = (revision.unwrap_or(machine.compacted()), 0);
+        let revision = revision.unwrap_or(machine.compacted());
+        let sub = 0;
         let compacted = schema::encode_position(Position { revision, sub });
         let meta = schema::COMPACTION_KEYS.map(|key| (key.into(), compacted.clone()));
         let meta = meta.into_iter().filter(|_| revision > Revision(0));
         let leases = machine.leases().filter_map(|id| {
             // Unless its checkpoints are enabled, etcd would renew a lease only to the remaining
             // time that it loaded, so every lease restarts with its full TTL.
-            let (ttl, remaining_ttl) = (machine.lease(id)?.ttl, 0);
+            let ttl = machine.lease(id)?.ttl;
+            let remaining_ttl = 0;
             let lease = schema::Lease {
                 id,
                 ttl,

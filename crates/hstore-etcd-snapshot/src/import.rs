@@ -128,7 +128,8 @@ impl EtcdSnapshot {
     ) -> Result<EtcdSnapshot, Error> {
         let sha256 = verify_trailer(&database.source, progress)?;
         let compacted = read_compacted(&database)?;
-        let (mut revision, mut records) = (compacted.max(Revision::EMPTY), 0);
+        let mut revision = compacted.max(Revision::EMPTY);
+        let mut records = 0;
         for_each_record(
             &database,
             compacted,
@@ -140,7 +141,8 @@ impl EtcdSnapshot {
                 visit(record, pair)
             },
         )?;
-        let (leases, accounts) = (read_leases(&database)?, read_accounts(&database)?);
+        let leases = read_leases(&database)?;
+        let accounts = read_accounts(&database)?;
         let contents = Contents {
             len_bytes: database.source.len,
             sha256,
@@ -179,7 +181,8 @@ impl EtcdSnapshot {
     /// Returns the state with the file's revisions, leases, roles and users, and warnings for the
     /// operator. `key` must be random; it signs tokens if authentication is enabled.
     pub fn machine(&self, key: TokenKey) -> Result<(Machine, Vec<String>), Error> {
-        let (source, leases) = (&self.database.source, self.leases.values().map(lease_state));
+        let source = &self.database.source;
+        let leases = self.leases.values().map(lease_state);
         let mut machine = Machine::from_import(self.contents.revision, LeaseTime(0), leases)
             .and_then(|machine| machine.with_imported_history(self.contents.compacted))
             .ok_or_else(|| too_many_leases(source))?;
@@ -249,7 +252,9 @@ impl EtcdSnapshot {
             .sum();
         let mut advance = reporter("converting the WAL", total_bytes, progress);
         for (key, stored) in &self.replayed {
-            let (key, value, meta) = (key.clone(), stored.value.read()?, stored.meta);
+            let key = key.clone();
+            let value = stored.value.read()?;
+            let meta = stored.meta;
             visit(Record { key, value, meta })?;
             advance(stored.value.len);
         }
@@ -263,7 +268,8 @@ pub(crate) fn reporter(
     total_bytes: u64,
     progress: &mut dyn FnMut(Progress),
 ) -> impl FnMut(u64) {
-    let (mut done_bytes, mut reported) = (0, 0);
+    let mut done_bytes = 0;
+    let mut reported = 0;
     move |bytes| {
         done_bytes = total_bytes.min(done_bytes + bytes);
         if done_bytes - reported >= READ_BYTES {
@@ -310,7 +316,8 @@ fn for_each_record(
     mut visit: impl FnMut(Record, Pair<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let source = &database.source;
-    let (mut last, mut advance) = (None, reporter(step, source.len, progress));
+    let mut last = None;
+    let mut advance = reporter(step, source.len, progress);
     let exists = database.for_each_located(schema::KEYS, |key, value, extent| {
         advance((key.len() + value.len()) as u64);
         let record = schema::decode_record(&key, value.clone(), compacted);
@@ -398,7 +405,8 @@ fn read_accounts(database: &Database) -> Result<Accounts, Error> {
     let source = &database.source;
     // Any doubt is an error, because the default would open the cluster to everyone.
     let invalid = || source.damaged("invalid authentication state");
-    let (mut is_enabled, mut revision) = (false, 1);
+    let mut is_enabled = false;
+    let mut revision = 1;
     let exists = database.for_each(schema::AUTH, |key, value| {
         match (str::from_utf8(&key), &value[..]) {
             (Ok(schema::AUTH_ENABLED), [flag @ (0 | 1)]) => is_enabled = *flag == 1,
@@ -429,7 +437,8 @@ fn read_named<M: Message + Default>(
 ) -> Result<Vec<M>, Error> {
     let source = &database.source;
     let invalid = || source.damaged(format!("invalid bucket {bucket}"));
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     let exists = database.for_each(bucket, |key, value| {
         bytes += value.len();
         if bytes > AUTH_BYTES_MAX {

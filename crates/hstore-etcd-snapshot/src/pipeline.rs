@@ -25,7 +25,8 @@ pub(crate) fn run<T>(
     std::thread::scope(|scope| {
         let (sender, batches) = mpsc::sync_channel::<Vec<Record>>(QUEUED_BATCHES_MAX);
         let writing = scope.spawn(|| batches.into_iter().flatten().try_for_each(|it| write(&it)));
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         let send = move |batch| {
             sender
                 .send(batch)

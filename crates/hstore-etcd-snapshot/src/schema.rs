@@ -87,7 +87,9 @@ pub(crate) fn decode_position(mut bytes: &[u8]) -> Option<Position> {
     if bytes.len() != POSITION_BYTES {
         return None;
     }
-    let (revision, separator, sub) = (Revision(bytes.get_i64()), bytes.get_u8(), bytes.get_u64());
+    let revision = Revision(bytes.get_i64());
+    let separator = bytes.get_u8();
+    let sub = bytes.get_u64();
     let sub = u32::try_from(sub).ok()?;
     // The store must be able to issue further revisions.
     let is_valid = separator == SEPARATOR && (0..i64::MAX).contains(&revision.0);

@@ -147,7 +147,8 @@ fn bcrypt_hash(cost: u32) -> String {
 }
 
 fn open(file: &[u8]) -> Result<EtcdSnapshot, Error> {
-    let (disk, path) = (MemoryDisk::new(), Path::new("/in/etcd.db"));
+    let disk = MemoryDisk::new();
+    let path = Path::new("/in/etcd.db");
     disk.create_dir_all(Path::new("/in")).unwrap();
     disk.open(path, OpenMode::Create)
         .unwrap()
@@ -200,7 +201,8 @@ pub(crate) fn contents(snapshot: &SnapshotReader) -> (Machine, Vec<Record>) {
 
 fn save(export: Export) -> Vec<u8> {
     let mut stream = export.into_stream().unwrap();
-    let (mut file, announced) = (Vec::new(), stream.remaining_bytes());
+    let mut file = Vec::new();
+    let announced = stream.remaining_bytes();
     while let Some(chunk) = stream.next(50_000).unwrap() {
         assert!((1..=50_000).contains(&chunk.len()));
         file.extend_from_slice(&chunk);
@@ -286,7 +288,8 @@ fn auth_revision_continues_and_older_tokens_stay_ended() {
     for file in [buckets.encode(), save(export(&buckets))] {
         let machine = contents(&restore(&file, 0)).0;
         let accepts = |revision| {
-            let (name, revision) = ("root".into(), hstore_core::id::AuthRevision(revision));
+            let name = "root".into();
+            let revision = hstore_core::id::AuthRevision(revision);
             machine
                 .auth()
                 .check_user(&Principal::User(Identity { name, revision }))
@@ -391,7 +394,8 @@ fn every_branch_has_two_children() {
         let mut nodes = 0;
         while !rest.is_empty() {
             let mut header = &rest[8..];
-            let (kind, elements) = (header.get_u16_le(), header.get_u16_le());
+            let kind = header.get_u16_le();
+            let elements = header.get_u16_le();
             assert!(kind != 1 || elements >= 2, "{count} keys");
             children += if kind == 1 { elements } else { 0 };
             nodes += u16::from(kind <= 2);

@@ -55,7 +55,8 @@ impl PeerSettings {
             return Err(Reason::FRAME_SIZE_ERROR);
         }
         while payload.has_remaining() {
-            let (id, value) = (payload.get_u16(), payload.get_u32());
+            let id = payload.get_u16();
+            let value = payload.get_u32();
             match id {
                 ENABLE_PUSH if value > 1 => return Err(Reason::PROTOCOL_ERROR),
                 INITIAL_WINDOW_SIZE if value > WINDOW_BYTES_MAX => {

@@ -188,7 +188,8 @@ impl Responder {
         owner: Option<&Bytes>,
         end_stream: bool,
     ) -> Poll<Option<usize>> {
-        let (stream, waker) = (self.0.stream, context.waker());
+        let stream = self.0.stream;
+        let waker = context.waker();
         let send = |core: &mut Core| core.send_some(stream, data, owner, end_stream, waker);
         match self.0.shared.update(send) {
             Some(0) => Poll::Pending,

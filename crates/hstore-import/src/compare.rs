@@ -39,7 +39,8 @@ pub(super) async fn compare(
         next: Some(Bytes::from_static(&[0])),
         buffer: VecDeque::new(),
     };
-    let (mut same, mut different) = (0, 0);
+    let mut same = 0;
+    let mut different = 0;
     let mut shown = Vec::new();
     let mut mismatch = |message: String| {
         different += 1;

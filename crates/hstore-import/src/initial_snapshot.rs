@@ -72,7 +72,8 @@ pub(super) async fn write(
             CommandError::new(fault.code(), format!("{}: {fault}", builder.data.display()))
         };
         let (file, index) = spill.into_sorted().map_err(spill_error)?;
-        let (disk, dir) = (builder.disk(), builder.snapshot_dir());
+        let disk = builder.disk();
+        let dir = builder.snapshot_dir();
         let mut writer =
             InitialSnapshotWriter::create(disk, &dir, initial, &machine).map_err(store_error)?;
         for records in index.chunk_by(|a, b| a.0 == b.0) {
@@ -138,7 +139,8 @@ fn read_record(file: &File, revision: i64, sub: u32, offset: u64) -> std::io::Re
     let mut header = [0; HEADER_BYTES];
     file.read_exact_at(&mut header, offset)?;
     let mut fields = &header[..];
-    let (key, value) = (fields.get_u32() as usize, fields.get_u32() as usize);
+    let key = fields.get_u32() as usize;
+    let value = fields.get_u32() as usize;
     let meta = Meta {
         mod_revision: Revision(revision),
         sub,

@@ -137,7 +137,8 @@ impl EtcdMember {
         });
         admit(total_bytes)?;
         let mut file = File::create_new(path).io_context(path.display())?;
-        let (progress, mut unsynced_bytes) = (Progress::new("downloading", total_bytes), 0);
+        let progress = Progress::new("downloading", total_bytes);
+        let mut unsynced_bytes = 0;
         while let Some(chunk) = next {
             file.write_all(&chunk.blob).io_context(path.display())?;
             progress.add(chunk.blob.len() as u64);
@@ -161,7 +162,8 @@ impl EtcdMember {
         // The wait for the first chunk includes etcd's commit, so it is not measured.
         let (first, mut stream) = self.open_snapshot().await?;
         let total_bytes = first.map_or(0, |it| it.remaining_bytes.min(bytes_max));
-        let (started_at, mut bytes) = (Instant::now(), 0);
+        let started_at = Instant::now();
+        let mut bytes = 0;
         while bytes < total_bytes
             && started_at.elapsed() < sample
             && let Some(chunk) = self.next_chunk(&mut stream).await?
@@ -209,7 +211,8 @@ impl EtcdMember {
     pub async fn compare(&self, converted: &DataDirBuilder) -> Result<Comparison, CommandError> {
         let started_at = Instant::now();
         let target = ImportNode::start(converted).await?;
-        let (start_time, store) = (started_at.elapsed(), target.node.status().store);
+        let start_time = started_at.elapsed();
+        let store = target.node.status().store;
         let keys = compare(
             &self.0,
             &target,

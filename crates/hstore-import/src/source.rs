@@ -366,7 +366,8 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let endpoints = [socket.local_addr().unwrap().to_string()];
-        let (files, user) = (TlsFiles::default(), Some(AuthenticateRequest::default()));
+        let files = TlsFiles::default();
+        let user = Some(AuthenticateRequest::default());
         let etcd = Etcd::connect(&endpoints, &files, user).await.unwrap();
         let calls = std::cell::Cell::new(0);
         let call = || async {

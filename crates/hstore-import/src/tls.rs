@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn invalid_file_error_names_the_file() {
         let dir = TestDir(TempDir::new().unwrap());
-        let (one, other) = (pair(), pair());
+        let one = pair();
+        let other = pair();
         let cert = dir.file("cert", one.cert.pem());
         let key = dir.file("key", one.signing_key.serialize_pem());
         let other_key = dir.file("strange", other.signing_key.serialize_pem());

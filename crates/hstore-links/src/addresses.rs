@@ -41,10 +41,8 @@ impl Addresses {
         } else {
             own
         };
-        let (client, peer) = (
-            take_port(&[own, advertised])?,
-            take_port(&[own, advertised])?,
-        );
+        let client = take_port(&[own, advertised])?;
+        let peer = take_port(&[own, advertised])?;
         Ok(Addresses {
             client: (own, client).into(),
             peer: (own, peer).into(),

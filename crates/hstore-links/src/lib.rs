@@ -95,7 +95,8 @@ impl Proxy {
 
     fn add_route(&mut self, route: Route) -> io::Result<()> {
         listener::check_bind(route)?;
-        let (links, origins) = (Arc::clone(&self.links), Arc::clone(&self.origins));
+        let links = Arc::clone(&self.links);
+        let origins = Arc::clone(&self.origins);
         self.listeners
             .spawn(listener::serve(route, links, origins, self.filter));
         Ok(())

@@ -60,7 +60,8 @@ pub(crate) async fn serve(route: Route, links: Arc<Links>, origins: Arc<Origins>
             if !filter(&client) {
                 continue;
             }
-            let (links, origins) = (Arc::clone(&links), Arc::clone(&origins));
+            let links = Arc::clone(&links);
+            let origins = Arc::clone(&origins);
             let node_down = Arc::clone(&node_down);
             relays.spawn(async move {
                 let target = timeout(CONNECT_TIMEOUT, TcpStream::connect(route.backend)).await;

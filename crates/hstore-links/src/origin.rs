@@ -106,7 +106,8 @@ mod tests {
             let mut client = TcpStream::connect(address).await.unwrap();
             client.write_all(&[start, b"data"].concat()).await.unwrap();
             drop(client);
-            let (mut stream, mut rest) = (listener.accept().await.unwrap().0, String::new());
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut rest = String::new();
             assert_eq!(origins.clone().identify(&mut stream).await, expected);
             stream.read_to_string(&mut rest).await.unwrap();
             assert_eq!(rest, "data");

@@ -52,8 +52,10 @@ pub(crate) async fn relay(client: TcpStream, server: TcpStream, ends: Endpoints,
         link: (ends.to, ends.from),
         table: links.table(),
     };
-    let (mut client_read, mut client_write) = (client_read, client_write);
-    let (mut server_read, mut server_write) = (server_read, server_write);
+    let mut client_read = client_read;
+    let mut client_write = client_write;
+    let mut server_read = server_read;
+    let mut server_write = server_write;
     let fault = tokio::select! {
         result = async {
             tokio::try_join!(

@@ -42,7 +42,8 @@ impl Fixture {
     fn new() -> Fixture {
         let host = Ipv4Addr::LOCALHOST;
         let take = || SocketAddr::from((host, take_port(&[host]).unwrap()));
-        let (backend, advertised) = (take(), take());
+        let backend = take();
+        let advertised = take();
         let mut proxy = Proxy::new();
         proxy.origins().register_host(1, host.into());
         let route = Route {

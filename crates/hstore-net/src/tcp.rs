@@ -51,7 +51,8 @@ impl Tcp {
 
     /// Connects to the first address of `host` that accepts.
     pub fn connect(&self, host: &str, port: u16) -> BoxFuture<'static, io::Result<TcpStream>> {
-        let (tcp, host) = (self.clone(), host.to_owned());
+        let tcp = self.clone();
+        let host = host.to_owned();
         async move { tcp.resolve_and_connect(&host, port).await }.boxed()
     }
 
@@ -155,7 +156,8 @@ fn order(addresses: Vec<SocketAddr>, demoted: &[IpAddr]) -> Vec<SocketAddr> {
     let prefers_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let (preferred, others): (Vec<_>, Vec<_>) =
         (addresses.into_iter()).partition(|address| address.is_ipv4() == prefers_ipv4);
-    let (mut ordered, mut others) = (Vec::new(), others.into_iter());
+    let mut ordered = Vec::new();
+    let mut others = others.into_iter();
     for address in preferred {
         ordered.push(address);
         ordered.extend(others.next());

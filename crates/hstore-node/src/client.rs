@@ -103,7 +103,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_is_one_client_on_all_connections() {
-        let (name, revision) = ("alice".into(), AuthRevision(1));
+        let name = "alice".into();
+        let revision = AuthRevision(1);
         let alice = Principal::User(Identity { name, revision });
         let of =
             |name, principal| ClientId::new(name).scope(async move { ClientId::of(principal) });

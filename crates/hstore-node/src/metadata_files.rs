@@ -61,7 +61,8 @@ impl MetadataFiles {
                 return;
             }
         }
-        let (disk, history) = (self.env.disk.clone(), self.history.clone());
+        let disk = self.env.disk.clone();
+        let history = self.history.clone();
         let path = self.dir.join(History::FILE);
         let save = move || {
             let latest = history.lock().clone();

@@ -257,7 +257,8 @@ mod tests {
     async fn tasks_that_start_at_different_times_wake_together() {
         let ms = Duration::from_millis;
         let config = NodeConfig::new("data".into(), "n1".into(), String::new(), String::new());
-        let (timing, origin) = (Timing::new(&config), Instant::now());
+        let timing = Timing::new(&config);
+        let origin = Instant::now();
         for (delay_ms, period_ms, expected_ms) in [(0, 100, 100), (37, 100, 200), (1, 500, 500)] {
             tokio::time::advance(ms(delay_ms)).await;
             timing.tick(ms(period_ms)).await;

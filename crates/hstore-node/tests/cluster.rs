@@ -123,7 +123,8 @@ impl Transport for Network {
             });
         }
         let result = node.accept(&hello, far).map(|()| near).map_err(|error| {
-            let (code, reason) = (error.code(), error.to_string());
+            let code = error.code();
+            let reason = error.to_string();
             TransportError::Refused { code, reason }
         });
         std::future::ready(result).boxed()
@@ -218,7 +219,8 @@ impl Host {
         address: &str,
         configure: fn(&mut NodeConfig),
     ) -> Result<Node, StartError> {
-        let (name, address) = (self.name.clone(), address.to_owned());
+        let name = self.name.clone();
+        let address = address.to_owned();
         let config = NodeConfig::new(DATA.into(), name, address.clone(), address.clone());
         let mut config = config;
         config.segment_bytes = 1 << 18;
@@ -396,7 +398,8 @@ async fn hints_recover_a_cluster_whose_addresses_all_changed() {
 #[tokio::test(start_paused = true)]
 async fn new_generation_replaces_the_forwarding_connection_without_failing_a_write() {
     let (hosts, nodes) = cluster().await;
-    let (network, follower) = (&hosts[0].network, &nodes[1]);
+    let network = &hosts[0].network;
+    let follower = &nodes[1];
     assert_eq!(replace(follower, 0, "connected").await, Ok(1));
     let in_flight = replace(follower, 1, "old connection");
     let overlapping = async {
@@ -414,7 +417,8 @@ async fn new_generation_replaces_the_forwarding_connection_without_failing_a_wri
 async fn failed_control_connection_replaces_only_a_silent_forwarding_connection() {
     for (is_silent, connections) in [(false, 1), (true, 2)] {
         let (hosts, nodes) = cluster().await;
-        let (network, follower) = (&hosts[0].network, &nodes[1]);
+        let network = &hosts[0].network;
+        let follower = &nodes[1];
         assert_eq!(replace(follower, 0, "connected").await, Ok(1));
         // This ends between two probes, which would reconnect at once.
         sleep(Duration::from_millis(2013)).await;

@@ -225,7 +225,8 @@ pub fn advice(code: ErrorCode) -> &'static str {
 
 /// Formats `code` like a Go gRPC error, as etcd does in string fields such as `cancel_reason`.
 pub fn rpc_error_text(code: ErrorCode) -> String {
-    let (grpc, text) = (grpc_code(code), text(code));
+    let grpc = grpc_code(code);
+    let text = text(code);
     format!("rpc error: code = {grpc:?} desc = {text}")
 }
 

@@ -118,7 +118,8 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (_client, (stream, _from)) = (client.unwrap(), accepted.unwrap());
+        let _client = client.unwrap();
+        let (stream, _from) = accepted.unwrap();
         let thread = ConnectionThread::start().unwrap();
         let stream = thread.adopt(stream).unwrap();
         let serving = thread.runtime().spawn(async move {

@@ -155,7 +155,8 @@ mod tests {
         let barrier = Arc::new(std::sync::Barrier::new(READERS));
         let (done, wait) = channel();
         for _ in 0..READERS {
-            let (barrier, done) = (Arc::clone(&barrier), done.clone());
+            let barrier = Arc::clone(&barrier);
+            let done = done.clone();
             // The barrier opens only if all jobs run concurrently.
             let job = move || {
                 barrier.wait();

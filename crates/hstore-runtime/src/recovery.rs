@@ -130,7 +130,8 @@ pub fn install(data: &Path) -> Result<(), CommandError> {
         keep(data, &kept, REPLACEMENT)?;
         for name in ENTRIES {
             if fs::exists(ready.join(name))? {
-                let (new, place) = (ready.join(name), data.join(name));
+                let new = ready.join(name);
+                let place = data.join(name);
                 match keep(data, &kept, name) {
                     Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                         fill_volume(&place, &new, cluster)?;
@@ -153,7 +154,8 @@ pub fn install(data: &Path) -> Result<(), CommandError> {
 /// Moves a subdirectory to `kept`. A file is copied instead, because a data directory that lacks
 /// its identity or settings, however briefly, looks unused.
 fn keep(data: &Path, kept: &Path, name: &str) -> io::Result<()> {
-    let (from, to) = (data.join(name), kept.join(name));
+    let from = data.join(name);
+    let to = kept.join(name);
     if from.is_dir() {
         fs::rename(&from, &to)?;
     } else if fs::exists(&from)? {
@@ -166,7 +168,8 @@ fn keep(data: &Path, kept: &Path, name: &str) -> io::Result<()> {
 
 /// A mount point cannot be renamed, so its contents move to a subdirectory, and `new` is copied in.
 fn fill_volume(volume: &Path, new: &Path, cluster: ClusterId) -> io::Result<()> {
-    let (disk, kept) = (OsDisk::new(), volume.join(format!("replaced-by-{cluster}")));
+    let disk = OsDisk::new();
+    let kept = volume.join(format!("replaced-by-{cluster}"));
     if !fs::exists(&kept)? {
         let partial = kept.with_extension("partial");
         disk.create_dir_all(&partial)?;

@@ -133,7 +133,8 @@ impl StartRecord {
                 .filter_map(|key| record.settings.remove_entry(*key))
                 .collect()
         };
-        let (later_settings, url_settings) = (take(&LATER_SETTINGS), take(&URL_SETTINGS));
+        let later_settings = take(&LATER_SETTINGS);
+        let url_settings = take(&URL_SETTINGS);
         let auth_settings = take(&AUTH_SETTINGS);
         let body = toml::to_string(&Stored {
             record,

@@ -201,7 +201,8 @@ fn refusing_server<S: Read + Write>(wrap: impl Fn(TcpStream) -> S + Send + 'stat
 
 #[test]
 fn s3_may_have_a_self_signed_ca_certificate() {
-    let (shell, key) = (Shell::new(), rcgen::KeyPair::generate().unwrap());
+    let shell = Shell::new();
+    let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).unwrap();

@@ -330,7 +330,8 @@ fn index_insert() -> Work {
 }
 
 fn index_replace() -> Work {
-    let (mut index, keys) = (index(), keys());
+    let mut index = index();
+    let keys = keys();
     let mut next = KEYS;
     repeat(move || {
         index.push(&keys[(next % KEYS) as usize], |_live| meta(next + 2));
@@ -339,7 +340,8 @@ fn index_replace() -> Work {
 }
 
 fn index_get() -> Work {
-    let (index, keys) = (index(), keys());
+    let index = index();
+    let keys = keys();
     let mut next = 0;
     repeat(move || {
         let key = &keys[(next % KEYS) as usize];
@@ -349,7 +351,8 @@ fn index_get() -> Work {
 }
 
 fn index_range() -> Work {
-    let (index, keys) = (index(), keys());
+    let index = index();
+    let keys = keys();
     let ranges: Vec<_> = keys.into_iter().take(512).map(KeyRange::From).collect();
     let mut next = 0;
     repeat(move || {
@@ -394,7 +397,8 @@ fn store() -> Store {
 fn apply_put() -> Work {
     let store = store();
     let entries: Vec<_> = (0..ENTRIES).map(|n| entry(n * BATCH).encode()).collect();
-    let (mut next, mut pending) = (0, 0);
+    let mut next = 0;
+    let mut pending = 0;
     Box::new(move |operations| {
         pending += operations;
         while pending >= BATCH {

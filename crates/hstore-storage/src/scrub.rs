@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn only_lost_data_counts_as_damage() {
-        let (io_error, too_many_files) = (5, 24);
+        let io_error = 5;
+        let too_many_files = 24;
         assert!(is_damage(&io::Error::from_raw_os_error(io_error)));
         assert!(is_damage(&ErrorKind::NotFound.into()));
         assert!(!is_damage(&io::Error::from_raw_os_error(too_many_files)));
@@ -170,7 +171,9 @@ mod tests {
 
     #[test]
     fn copies_are_bounded_and_leave_space_for_the_repair() {
-        let (disk, dir, path) = (MemoryDisk::new(), Path::new("/kept"), Path::new("/wal/a"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/kept");
+        let path = Path::new("/wal/a");
         disk.create_dir_all(Path::new("/wal")).unwrap();
         let file = disk.open(path, OpenMode::Create).unwrap();
         file.write_at(0, b"damaged").unwrap();
@@ -181,7 +184,8 @@ mod tests {
                 .map(|name| dir.join(name))
                 .eq(copies[2..].to_vec())
         );
-        let (copy, mut bytes) = (disk.open(&copies[5], OpenMode::Read).unwrap(), [0; 7]);
+        let copy = disk.open(&copies[5], OpenMode::Read).unwrap();
+        let mut bytes = [0; 7];
         copy.read_exact_at(0, &mut bytes).unwrap();
         assert_eq!(&bytes, b"damaged");
 

@@ -112,7 +112,8 @@ mod tests {
         let sizes = [0, 1, 300, LARGE_BYTES - 3, LARGE_BYTES, 3 * SLAB_BYTES, 7];
         let mut records = Vec::new();
         for (n, len) in sizes.into_iter().cycle().take(500).enumerate() {
-            let (key, value) = (n.to_le_bytes(), vec![n as u8; len]);
+            let key = n.to_le_bytes();
+            let value = vec![n as u8; len];
             records.push((n, slab.alloc(&key[..3], &value)));
         }
         let mut adjacent = 0;

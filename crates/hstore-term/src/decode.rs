@@ -98,7 +98,8 @@ impl<R: Read> Decoder<R> {
             }
         }
         if let [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] = head[..] {
-            let (line, encoding) = (1, None);
+            let line = 1;
+            let encoding = None;
             return Ok(State::Failed(DecodeError { line, encoding }));
         }
         let (encoding, mark_bytes) = Encoding::for_bom(head)
@@ -280,7 +281,8 @@ mod tests {
 
     #[test]
     fn the_reader_passes_other_bytes_through() {
-        let (input, mut bytes) = (b"set key \xff\0", Vec::new());
+        let input = b"set key \xff\0";
+        let mut bytes = Vec::new();
         Decoder::new(&input[..]).read_to_end(&mut bytes).unwrap();
         assert_eq!(bytes, input);
     }

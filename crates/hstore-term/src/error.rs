@@ -94,7 +94,8 @@ impl CommandError {
         } else {
             ("", "")
         };
-        let (code, message) = (self.code, escape::lines(&self.message));
+        let code = self.code;
+        let message = escape::lines(&self.message);
         output::eprint_styled(&format!("{on}error[{code}]{off}: {message}"));
         if let Some(hint) = &self.hint {
             for (index, line) in hint.lines().enumerate() {

@@ -5,7 +5,9 @@ pub use crate::output::bytes as size;
 /// Formats milliseconds as `12 s`, `3 min 4 s`, `5 h 6 min` or `2 d 3 h`.
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
         (0, 0, _) => format!("{minutes} min {} s", seconds % 60),

@@ -50,7 +50,8 @@ impl Progress {
         Some(match self.total_bytes {
             0 => format!("{label}: {}", output::bytes(done)),
             total => {
-                let (done, total) = (output::bytes(done.min(total)), output::bytes(total));
+                let done = output::bytes(done.min(total));
+                let total = output::bytes(total);
                 format!("{label}: {done} of {total}")
             }
         })

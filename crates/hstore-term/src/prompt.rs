@@ -49,7 +49,8 @@ impl EchoGuard {
         modes.local_modes.remove(LocalModes::ECHO);
         // SIGINT could kill the process before the terminal is restored. Swap Ctrl-C with the
         // normally unused VEOL character, so that it ends the line instead.
-        let (interrupt, end) = (SpecialCodeIndex::VINTR, SpecialCodeIndex::VEOL);
+        let interrupt = SpecialCodeIndex::VINTR;
+        let end = SpecialCodeIndex::VEOL;
         modes.special_codes[interrupt] = original.special_codes[end];
         modes.special_codes[end] = original.special_codes[interrupt];
         tcsetattr(&stdin, OptionalActions::Now, &modes)?;

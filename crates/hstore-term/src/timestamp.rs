@@ -43,7 +43,9 @@ pub fn format(time_us: u64) -> String {
     let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_us) * 1000) else {
         return format!("@{}", time_us / 1_000_000);
     };
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let year = time.year();
+    let month = u8::from(time.month());
+    let day = time.day();
     let (hour, minute, second, micros) = time.to_hms_micro();
     format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }
@@ -134,7 +136,9 @@ fn is_digits(text: &str) -> bool {
 fn parse_date_time(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
     let (before, clock, after) = split_at_clock(text).ok_or(TimestampError::Invalid)?;
     let mut date: Vec<&str> = before.split(['-', '/', ',', ' ']).collect();
-    let (mut offset, mut is_afternoon, mut has_zone_name) = (None, None, false);
+    let mut offset = None;
+    let mut is_afternoon = None;
+    let mut has_zone_name = false;
     for word in after.split_whitespace() {
         let number = word.trim_start_matches("utc").trim_start_matches("gmt");
         if matches!(word, "am" | "pm") {
@@ -223,7 +227,8 @@ fn parse_clock(text: &str, is_afternoon: Option<bool>) -> Option<Time> {
         (_, Some(_)) => return None,
     };
     let micros = parse_seconds(seconds)?;
-    let (second, micros) = ((micros / 1_000_000).try_into().ok()?, micros % 1_000_000);
+    let second = (micros / 1_000_000).try_into().ok()?;
+    let micros = micros % 1_000_000;
     Time::from_hms_micro(hour, minute.parse().ok()?, second, micros as u32).ok()
 }
 
@@ -237,7 +242,8 @@ fn parse_offset(text: &str) -> Option<UtcOffset> {
         length => digits.split_at(length.checked_sub(2)?),
     };
     let sign = if sign == "-" { -1 } else { 1 };
-    let (hours, minutes): (i8, i8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: i8 = hours.parse().ok()?;
+    let minutes: i8 = minutes.parse().ok()?;
     UtcOffset::from_hms(sign * hours, sign * minutes, 0).ok()
 }
 
@@ -293,7 +299,8 @@ mod tests {
     #[test]
     fn date_and_zone_default_to_the_local_ones() {
         // It is 00:30 on the next local day.
-        let (hour_us, now_us) = (DAY_US / 24, TIME_US + DAY_US / 3);
+        let hour_us = DAY_US / 24;
+        let now_us = TIME_US + DAY_US / 3;
         for (text, expected) in [
             ("2030-05-17 16:30", TIME_US),
             ("2030-05-17 16:30:00.000 GMT+2", TIME_US),

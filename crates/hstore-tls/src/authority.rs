@@ -177,10 +177,8 @@ mod tests {
     #[test]
     fn ca_that_a_wrong_clock_dated_is_usable_with_the_same_key() {
         for (year, is_wrong) in [(1970, true), (2026, false), (2200, true)] {
-            let (key, start) = (
-                KeyPair::generate().unwrap(),
-                rcgen::date_time_ymd(year, 1, 1),
-            );
+            let key = KeyPair::generate().unwrap();
+            let start = rcgen::date_time_ymd(year, 1, 1);
             let stored = ca_params(&key, start..start + CA_LIFETIME)
                 .self_signed(&key)
                 .unwrap()

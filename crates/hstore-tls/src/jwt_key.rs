@@ -82,7 +82,8 @@ impl JwtKey {
     ) -> Result<JwtKey, JwtKeyError> {
         let algorithm = Algorithm::find(name).ok_or_else(|| JwtKeyError::Method(name.into()))?;
         let unsuitable = |path: &Path| JwtKeyError::Unsuitable(path.into(), name.into());
-        let (mut verifying, mut signer) = (None, None);
+        let mut verifying = None;
+        let mut signer = None;
         if let Some(path) = public.filter(|_| !matches!(algorithm, Algorithm::Hmac(_))) {
             let key = public_key(&pem::read(path)?).filter(|key| algorithm.suits(key));
             verifying = Some(key.ok_or_else(|| unsuitable(path))?);
@@ -181,7 +182,8 @@ impl Algorithm {
 
     /// Returns the verifying key and the signer. `public` completes an EC key that lacks that part.
     fn key_pair(self, file: &[u8], public: Option<&[u8]>) -> Option<(Vec<u8>, Signer)> {
-        let (der, random) = (pem::private_key(file).ok(), SystemRandom::new());
+        let der = pem::private_key(file).ok();
+        let random = SystemRandom::new();
         // RFC 5958, section 2.
         let bare = der.as_ref().and_then(|der| match der {
             PrivateKeyDer::Pkcs8(_) => Some(fields(der.secret_der()).nth(2)?.data),

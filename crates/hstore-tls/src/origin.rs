@@ -145,7 +145,8 @@ impl Origin {
     /// soon as its lookup is slow.
     async fn evidence(&self, resolver: &Resolver, waits: bool) -> Evidence {
         let hosts = self.names.iter().cloned().map(Query::Host);
-        let (mut remembered, mut others) = (Vec::new(), Vec::new());
+        let mut remembered = Vec::new();
+        let mut others = Vec::new();
         for query in std::iter::once(Query::Reverse(self.peer.0)).chain(hosts) {
             match resolver.peek(&query) {
                 Some(last) if self.is_remembered(&query, &last) => remembered.push(query),

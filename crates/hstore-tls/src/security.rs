@@ -245,7 +245,8 @@ impl Security {
         cluster: ClusterId,
         to: NodeId,
     ) -> io::Result<Stream<S>> {
-        let (config, stream) = (self.current(), Stream::plain(stream));
+        let config = self.current();
+        let stream = Stream::plain(stream);
         let Some(dialer) = self.peer_config(&config, address)? else {
             return Ok(stream);
         };
@@ -271,11 +272,13 @@ impl Security {
     ) -> io::Result<(Stream<S>, Caller)> {
         let mut stream = Stream::plain(stream);
         let is_tls = stream.starts_with(&[TLS_HANDSHAKE]).await?;
-        let (port, jwt_key) = (self.port_of(port, is_tls), self.jwt_key.clone());
+        let port = self.port_of(port, is_tls);
+        let jwt_key = self.jwt_key.clone();
         let config = self.current();
         let server = config.port(port).server.as_ref();
         if !is_tls || port == Port::PlainClient || server.is_none() && self.secret.is_none() {
-            let (access, handshake) = (config.plaintext_access(port), None);
+            let access = config.plaintext_access(port);
+            let handshake = None;
             return Ok((
                 stream,
                 Caller {

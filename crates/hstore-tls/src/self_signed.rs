@@ -52,7 +52,8 @@ fn is_misdated(certificate: &Path) -> bool {
 }
 
 fn generate(hosts: Vec<String>, years: u16) -> Result<(String, String), TrustError> {
-    let (key, now) = (KeyPair::generate()?, validity::now());
+    let key = KeyPair::generate()?;
+    let now = validity::now();
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params
@@ -65,7 +66,8 @@ fn generate(hosts: Vec<String>, years: u16) -> Result<(String, String), TrustErr
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let (dir, temporary) = (path.with_file_name(""), path.with_extension("tmp"));
+    let dir = path.with_file_name("");
+    let temporary = path.with_extension("tmp");
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);

@@ -143,7 +143,8 @@ impl PortFiles {
             note("ca", path, &roots);
             let (roots, skipped) = Verifier::new(&roots).map_err(|error| unusable(path, error))?;
             for (index, reason) in skipped {
-                let (file, position) = (path.display(), index + 1);
+                let file = path.display();
+                let position = index + 1;
                 tracing::warn!(%file, position, %reason, "ignoring a trusted certificate");
             }
             let roots = Arc::new(roots);
@@ -222,7 +223,8 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Securi
 
 fn invalid(path: &Path, error: &TlsError) -> SecurityError {
     let hint = error.hint().map(|hint| format!("; {hint}"));
-    let (position, hint) = (error.position_in(path), hint.unwrap_or_default());
+    let position = error.position_in(path);
+    let hint = hint.unwrap_or_default();
     unusable(path, format!("{error}{position}{hint}"))
 }
 

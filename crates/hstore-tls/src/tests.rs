@@ -80,7 +80,8 @@ fn is_revoked(security: &Security, port: Port, caller: &Caller) -> bool {
 #[tokio::test]
 async fn node_certificate_is_bound_to_its_member_in_both_directions() {
     let trust = required();
-    let (one, two) = (member(&trust, 1), member(&trust, 2));
+    let one = member(&trust, 1);
+    let two = member(&trust, 2);
     let caller = dial_peer(&one, 2, &two).await.unwrap();
     assert!(caller.may_be(CLUSTER, NodeId(1)));
     assert!(!caller.may_be(CLUSTER, NodeId(3)) && !caller.may_be(ClusterId(8), NodeId(1)));
@@ -117,7 +118,8 @@ async fn access_follows_the_certificate_and_the_port() {
 async fn each_mode_talks_to_the_next_and_ends_plaintext() {
     let mut trust = Trust::new(TlsMode::Accept).unwrap();
     assert!(trust.raise_mode(TlsMode::Peers).is_err());
-    let (ahead, behind) = (member(&trust, 1), Security::default());
+    let ahead = member(&trust, 1);
+    let behind = Security::default();
     let plain = dial_peer(&behind, 1, &ahead).await.unwrap();
     for mode in [TlsMode::Prefer, TlsMode::Peers, TlsMode::Required] {
         update(&behind, &trust, 2);
@@ -146,7 +148,8 @@ async fn rotation_accepts_the_previous_ca_until_it_finishes() {
     let (token, _) = old.create_token(DAY, Vec::new()).unwrap();
     let mut new = old.clone();
     new.begin_rotation().unwrap();
-    let (rotated, lagging) = (member(&new, 1), member(&old, 2));
+    let rotated = member(&new, 1);
+    let lagging = member(&old, 2);
     dial_peer(&rotated, 2, &lagging).await.unwrap();
     let old_peer = dial_peer(&lagging, 1, &rotated).await.unwrap();
     let new_peer = dial_peer(&member(&new, 3), 1, &rotated).await.unwrap();
@@ -267,7 +270,8 @@ fn peer_only(peer: PortFiles) -> Supplied {
 /// Writes `ca.pem`, `crl.pem` and a certificate with its key for each `(name, address)`. The list
 /// revokes the last one.
 fn write_files(dir: &Path, peers: &[(&str, &str)]) {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     std::fs::write(dir.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
     let issuer = Issuer::new(params, key);
@@ -309,7 +313,8 @@ async fn supplied_peer_certificates_are_checked_by_name_address_and_revocation()
         trusted_ca: Some(dir.join("ca.pem")),
         ..PortFiles::default()
     };
-    let (far, b) = (supplied(files("far")), supplied(files("b")));
+    let far = supplied(files("far"));
+    let b = supplied(files("b"));
     let with = |change: fn(&mut PortFiles)| {
         let mut files = files("a");
         change(&mut files);
@@ -341,7 +346,8 @@ async fn supplied_peer_certificates_are_checked_by_name_address_and_revocation()
 
 #[tokio::test]
 async fn revocation_lists_fail_closed() {
-    let (own, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let own = tempfile::tempdir().unwrap();
+    let foreign = tempfile::tempdir().unwrap();
     let dir = own.path();
     for dir in [dir, foreign.path()] {
         write_files(dir, &[("a", "localhost"), ("b", "localhost")]);
@@ -351,11 +357,9 @@ async fn revocation_lists_fail_closed() {
         trusted_ca: Some(dir.join("ca.pem")),
         ..PortFiles::default()
     };
-    let (a, b, list) = (
-        supplied(files("a")),
-        supplied(files("b")),
-        foreign.path().join("crl.pem"),
-    );
+    let a = supplied(files("a"));
+    let b = supplied(files("b"));
+    let list = foreign.path().join("crl.pem");
     // As in etcd, the serial numbers of any issuer's list count.
     let listing = PortFiles {
         crl: Some(list.clone()),

@@ -57,7 +57,8 @@ impl JoinToken {
 
     /// Returns the text to hand to the operator.
     pub fn encode(&self) -> String {
-        let (issuer, hosts) = (self.issuer.to_le_bytes(), self.hosts.join(","));
+        let issuer = self.issuer.to_le_bytes();
+        let hosts = self.hosts.join(",");
         let mut bytes = [&self.secret[..], &self.pin, &issuer, hosts.as_bytes()].concat();
         bytes.extend_from_slice(&sha256(&bytes)[..CHECKSUM_BYTES]);
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))

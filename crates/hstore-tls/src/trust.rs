@@ -193,7 +193,8 @@ impl Trust {
     ) -> Result<(Issued, Credential), TrustError> {
         let id = new_credential_id();
         let issued = self.issue_for_user(user, lifetime, Some(id))?;
-        let (now_s, expires_s) = (now_s().unsigned_abs(), issued.expires_s.unsigned_abs());
+        let now_s = now_s().unsigned_abs();
+        let expires_s = issued.expires_s.unsigned_abs();
         Ok((
             issued,
             Credential::new(id, now_s, expires_s, self.authority_id()),

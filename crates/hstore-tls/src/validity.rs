@@ -30,10 +30,8 @@ pub(crate) fn from_now(lifetime: Duration) -> Validity {
 /// Returns the period of a certificate that a node renews for itself. While its own clock differs
 /// from the cluster's time, either may be right, so the certificate is valid by both.
 pub(crate) fn of_own_certificate(lifetime: Duration) -> Validity {
-    let (cluster, host) = (
-        now(),
-        OffsetDateTime::UNIX_EPOCH + hstore_net::clock::host_time(),
-    );
+    let cluster = now();
+    let host = OffsetDateTime::UNIX_EPOCH + hstore_net::clock::host_time();
     spanning(cluster.min(host), cluster.max(host), lifetime)
 }
 

@@ -55,13 +55,12 @@ pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
 
 /// Returns the p99 latency under each load, in milliseconds.
 async fn run_cluster(runner: &Runner, has_backup: bool) -> Result<Vec<Figure>> {
-    let (dataset, binaries) = (
-        Dataset::new(runner.dataset.keys, VALUE_BYTES),
-        &runner.binaries,
-    );
+    let dataset = Dataset::new(runner.dataset.keys, VALUE_BYTES);
+    let binaries = &runner.binaries;
     let archive = TempDir::with_prefix_in("archive-", binaries)?;
     let cluster = runner.start(System::Hstore, NODES).await?;
-    let (servers, address) = (cluster.servers(), &cluster.addresses[0]);
+    let servers = cluster.servers();
+    let address = &cluster.addresses[0];
     servers.fill(dataset).await?;
     if has_backup {
         enable_backup(binaries, address, archive.path()).await?;

@@ -35,7 +35,8 @@ pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
         "link | backlog | store | time | share of the bandwidth | sent / backlog | elections",
     );
     for (megabits, round_trip_ms, value_bytes) in LINKS {
-        let (rate, round_trip) = (megabits * 125_000, Duration::from_millis(round_trip_ms));
+        let rate = megabits * 125_000;
+        let round_trip = Duration::from_millis(round_trip_ms);
         let backlog = BACKLOG_BYTES_MAX.min(rate * runner.duration.as_secs());
         let dataset = Dataset::new(backlog / value_bytes as u64, value_bytes);
         for &system in &runner.systems {
@@ -63,7 +64,8 @@ async fn catch_up(
         is_delayed: true,
     };
     let cluster = Cluster::start(system, layout, runner.security, &[], &runner.binaries).await?;
-    let (fleet, leader) = (&cluster.fleet, cluster.leader().await?);
+    let fleet = &cluster.fleet;
+    let leader = cluster.leader().await?;
     let slow = (leader + 1) % layout.nodes;
     fleet.node(slow).kill();
     let addresses = vec![cluster.addresses[leader].clone()];
@@ -84,11 +86,13 @@ async fn catch_up(
 
     // etcd's followers open the connections on which they receive.
     fleet.node(slow).show_origin(&fleet.proxy);
-    let (links, number) = (fleet.proxy.links(), fleet.node(slow).number());
+    let links = fleet.proxy.links();
+    let number = fleet.node(slow).number();
     let delay = LinkFault::Delay((round_trip / 2).saturating_sub(LINK_DELAY));
     links.add_rule(between(&[number], &[0, 1, 2, 3]), delay);
     let bandwidth = links.limit(number, rate);
-    let (start, limit) = (Instant::now(), TIMEOUT_FACTOR * runner.duration);
+    let start = Instant::now();
+    let limit = TIMEOUT_FACTOR * runner.duration;
     fleet.node(slow).start(&StartMode::Start)?;
     while status(slow)
         .await
@@ -99,10 +103,8 @@ async fn catch_up(
         sleep(Duration::from_millis(50)).await;
     }
 
-    let (seconds, backlog) = (
-        start.elapsed().as_secs_f64(),
-        dataset.keys as f64 * dataset.value_bytes as f64,
-    );
+    let seconds = start.elapsed().as_secs_f64();
+    let backlog = dataset.keys as f64 * dataset.value_bytes as f64;
     let time = if seconds < limit.as_secs_f64() {
         format!(
             "{seconds:.1} s | {:.0}%",

@@ -71,9 +71,11 @@ impl MemoryCgroup {
     pub(crate) async fn start(&self, system: System, binaries: &Path) -> Result<Cluster> {
         let dir = binaries.join("cgroup");
         fs::create_dir_all(&dir)?;
-        let (script, program) = (system.program(&dir), system.program(binaries));
+        let script = system.program(&dir);
+        let program = system.program(binaries);
         let quote = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
-        let (members, program) = (quote(&self.path.join("cgroup.procs")), quote(&program));
+        let members = quote(&self.path.join("cgroup.procs"));
+        let program = quote(&program);
         let text = format!("#!/bin/sh\necho $$ > {members} && exec {program} \"$@\"\n");
         fs::write(&script, text)?;
         fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;

@@ -149,14 +149,16 @@ fn draw_panel(svg: &mut String, index: usize, panel: &Panel, figures: Figures) -
     let Panel {
         title, note, unit, ..
     } = panel;
-    let (left, top) = (MARGIN + index % 2 * PANEL_WIDTH, index / 2 * PANEL_HEIGHT);
+    let left = MARGIN + index % 2 * PANEL_WIDTH;
+    let top = index / 2 * PANEL_HEIGHT;
     writeln!(svg, r#"<g transform="translate({left} {top})">"#)?;
     writeln!(svg, r#"<text class="title" y="30">{title}</text>"#)?;
     writeln!(svg, r#"<text class="note" y="48">{note}</text>"#)?;
     let largest = figures[0].1.max(figures[1].1).max(f64::MIN_POSITIVE);
     for ((name, y), (text, value)) in [("etcd", 62), ("hstore", 90)].into_iter().zip(figures) {
         let width = value / largest * BAR_WIDTH_MAX;
-        let (baseline, right) = (y + 16, BAR_LEFT as f64 + width + 8.0);
+        let baseline = y + 16;
+        let right = BAR_LEFT as f64 + width + 8.0;
         writeln!(
             svg,
             r#"<text y="{baseline}">{name}</text>

@@ -147,7 +147,8 @@ impl Cluster {
 
     /// Like `load`, but ages the keys.
     pub(super) async fn load_aged(&self, dataset: Dataset) -> Result<Servers> {
-        let (servers, put) = (self.servers(), |number| dataset.put(number));
+        let servers = self.servers();
+        let put = |number| dataset.put(number);
         let loading = servers.put_aged(dataset.keys, dataset.value_bytes, put);
         let loading = timeout(LONG_TIMEOUT, loading);
         loading.await.context("timed out loading the keys")??;
@@ -185,7 +186,8 @@ impl Cluster {
     /// Like `written_bytes`, but omits dirty pages, and so does not disturb a running load.
     pub(super) fn written_bytes_without_sync(&self) -> Result<Option<u64>> {
         let device = self.fleet.node(0).disk.path().metadata()?.dev();
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let major = rustix::fs::major(device);
+        let minor = rustix::fs::minor(device);
         let Ok(text) = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
             return Ok(None);
         };

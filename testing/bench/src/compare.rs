@@ -129,7 +129,8 @@ pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String
     let Runner {
         rounds, dataset, ..
     } = *runner;
-    let (mut results, mut systems) = (Results::new(rounds), runner.systems.clone());
+    let mut results = Results::new(rounds);
+    let mut systems = runner.systems.clone();
     let layouts = options.nodes.map_or(Layout::ALL.to_vec(), |it| vec![it]);
     for round in 1..=rounds {
         for &layout in &layouts {
@@ -169,7 +170,8 @@ async fn measure_cluster(
     (system, layout): (System, Layout),
     results: &mut Results,
 ) -> Result<()> {
-    let (dataset, whole) = (runner.dataset, (system, layout, None));
+    let dataset = runner.dataset;
+    let whole = (system, layout, None);
     let seconds = |label, time: Duration| figure(label, 3, time.as_secs_f64());
     let mut cluster =
         Cluster::start(system, layout, runner.security, &[], &runner.binaries).await?;
@@ -219,7 +221,8 @@ async fn measure_cluster(
 
 /// Waits until every node serves the loaded keys. This rejects a system that does not replicate.
 async fn wait_for_keys(servers: &Servers, dataset: Dataset) -> Result<()> {
-    let (pace, start) = (Pace::Closed(PROBE_CLIENTS), Instant::now());
+    let pace = Pace::Closed(PROBE_CLIENTS);
+    let start = Instant::now();
     let load = Load::new(Operation::Get, pace, dataset, Duration::ZERO);
     while let Err(error) = in_time(servers.drive(load)).await {
         if start.elapsed() > REQUEST_TIMEOUT {
@@ -247,7 +250,8 @@ fn phase_table(options: &Options, results: &Results, other: System, layouts: &[L
         for phase in options.phases(layout) {
             let pair = |label| pair(results, other, layout, Some(phase), label);
             if pair(RATE) != [None, None] {
-                let (rate, cpu) = (compared(pair(RATE), 0), compared(pair(CPU), 1));
+                let rate = compared(pair(RATE), 0);
+                let cpu = compared(pair(CPU), 1);
                 let latency = [0, 1].map(|side| combined([pair(P50)[side], pair(P99)[side]], 2));
                 let latency = latency.join(" | ");
                 rows.push(format!("{layout} | {phase} | {rate} | {latency} | {cpu}"));
@@ -307,11 +311,13 @@ fn comparison_includes_only_measured_layouts() {
     let line = "bench basic --phase put --rival mine=src/main.rs";
     let matches = crate::cli::tests::parse_line(line).unwrap().matches;
     let options: Options = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
-    let (rival, [one, three, _]) = (System::Custom(options.rivals[0]), Layout::ALL);
+    let rival = System::Custom(options.rivals[0]);
+    let [one, three, _] = Layout::ALL;
     let mut results = Results::new(1);
     results.record((rival, one, None), [figure(RESIDENT, 0, 70.0)]);
     assert_eq!(rival_section(&options, &results, rival).unwrap(), "");
-    let (hstore, phase) = (System::Hstore, Some(options.phases(one)[1]));
+    let hstore = System::Hstore;
+    let phase = Some(options.phases(one)[1]);
     for (system, layout, rate) in [(rival, one, 2.0), (hstore, one, 3.0), (hstore, three, 4.0)] {
         results.record((system, layout, phase), [figure(RATE, 0, rate)]);
     }

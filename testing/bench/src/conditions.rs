@@ -30,7 +30,8 @@ pub(crate) async fn describe(runner: &mut Runner) -> Result<String> {
         !versions.is_empty(),
         "nothing to measure: no selected --rival could be started"
     );
-    let (command, versions) = (&runner.command, versions.join(", "));
+    let command = &runner.command;
+    let versions = versions.join(", ");
     let machine = machine(sync_ms(&runner.binaries)?);
     let mut text =
         format!("- command: `{command}`\n- versions: {versions}\n- machine: {machine}\n");

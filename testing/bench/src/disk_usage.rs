@@ -22,7 +22,8 @@ pub(crate) fn free_bytes(dir: &Path) -> Result<u64> {
 /// last. Deleted files that `process` keeps open count as `unlinked`.
 pub(crate) fn measure(dir: &Path, process: u32) -> Result<Usage> {
     let dir = dir.canonicalize()?;
-    let (mut usage, mut inodes) = (Usage::new(), BTreeSet::new());
+    let mut usage = Usage::new();
+    let mut inodes = BTreeSet::new();
     let mut add = |name: &str, file: &fs::Metadata| {
         if inodes.insert(file.ino()) {
             *usage.entry(name.to_owned()).or_default() += file.blocks() * BLOCK_BYTES;

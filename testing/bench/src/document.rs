@@ -21,10 +21,8 @@ pub(crate) fn write_section(page: &str, name: &str, text: &str) -> Result<()> {
 
 /// Returns `document` with the section `name` replaced or appended.
 pub(crate) fn replace_section(document: &str, name: &str, text: &str) -> Result<String> {
-    let (begin, end) = (
-        format!("<!-- begin {name} -->\n"),
-        format!("<!-- end {name} -->\n"),
-    );
+    let begin = format!("<!-- begin {name} -->\n");
+    let end = format!("<!-- end {name} -->\n");
     let section = format!("{begin}\n{}\n\n{end}", text.trim());
     let Some((before, rest)) = document.split_once(&begin) else {
         return Ok(format!("{document}\n{section}"));

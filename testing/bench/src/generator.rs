@@ -304,7 +304,8 @@ impl Worker {
 
     /// Sends one request per tick, then waits for the outstanding responses.
     async fn open_loop(mut self, mut ticks: UnboundedReceiver<Instant>) -> Result<Histogram<u64>> {
-        let (mut batch, mut is_done) = (Vec::new(), false);
+        let mut batch = Vec::new();
+        let mut is_done = false;
         while !is_done || !self.calls.is_empty() {
             if self.calls.len() > IN_FLIGHT_MAX {
                 bail!("the server cannot sustain the request rate");

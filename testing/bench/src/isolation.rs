@@ -86,7 +86,8 @@ pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String
 
 async fn measure_flood(runner: &Runner, system: System, flood: Flood) -> Result<String> {
     let cluster = runner.start(system, 3).await?;
-    let (servers, duration) = (cluster.load(DATASET).await?, runner.duration);
+    let servers = cluster.load(DATASET).await?;
+    let duration = runner.duration;
     let servers = flood.prepare(servers).await?;
     let failed = |error: anyhow::Error| {
         eprintln!("{system} with {flood:?}: {error:#}");
@@ -149,7 +150,8 @@ impl Flood {
         let delete = async |node: &str| fill_and_delete(servers, node).await;
         let replay = async |node: &str| watch::replay(node, DATASET.keys).await;
         let send = async |txn: TxnRequest| servers.call(TXN, txn).await.map(|()| 1);
-        let (all, end) = (&servers.addresses[..], start + duration);
+        let all = &servers.addresses[..];
+        let end = start + duration;
         let operations = match self {
             Flood::None => 0,
             Flood::Tombstones => {

@@ -56,7 +56,8 @@ pub(crate) fn configure(runner: &mut Runner, quick: &Quick) -> Result<()> {
 }
 
 pub(crate) async fn measure(runner: &Runner, _: &Quick) -> Result<String> {
-    let (rounds, seconds) = (runner.rounds, runner.duration.as_secs_f64());
+    let rounds = runner.rounds;
+    let seconds = runner.duration.as_secs_f64();
     let keys = runner.dataset.keys;
     let mut text = format!(
         "- load: three nodes, {keys} 16-byte keys with random values; medians of {rounds} \
@@ -86,7 +87,8 @@ async fn run_rows(
     dataset: Dataset,
     results: &mut Results,
 ) -> Result<()> {
-    let (mut clusters, layout) = (Vec::new(), Layout::local(3));
+    let mut clusters = Vec::new();
+    let layout = Layout::local(3);
     for &system in &runner.systems {
         let cluster = Cluster::start(system, layout, security, &[], &runner.binaries).await?;
         clusters.push((system, cluster.load(dataset).await?, cluster));
@@ -108,7 +110,8 @@ fn table(results: &Results) -> String {
     let rows = ROWS.map(|(phase, value_bytes, label)| {
         let cases = System::ALL.map(|system| (system, phase, value_bytes));
         let pair = |label| cases.map(|case| results.median(case, label));
-        let (rate, cpu) = (compared(pair(RATE), 0), compared(pair(CPU), 1));
+        let rate = compared(pair(RATE), 0);
+        let cpu = compared(pair(CPU), 1);
         let cores = combined(pair(GENERATOR_CORES), 1);
         let prefix = if label == CPU { "CPU " } else { "" };
         let range = match results.ratios(cases, label) {

@@ -49,7 +49,8 @@ impl Listing {
 
     /// Verifies the response to `request` and advances to the next page.
     pub(crate) fn on_page(&mut self, page: &RangeResponse, value_bytes: usize) -> Result<()> {
-        let (remaining, found) = (self.remaining, page.kvs.len() as u64);
+        let remaining = self.remaining;
+        let found = page.kvs.len() as u64;
         ensure!(
             page.count == remaining.cast_signed()
                 && found == remaining.min(PAGE_KEYS)

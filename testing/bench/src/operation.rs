@@ -250,7 +250,8 @@ impl Client {
             Expected::Value => {
                 let kvs = RangeResponse::decode(message)?.kvs;
                 ensure!(kvs.len() == 1, "expected one key, got {}", kvs.len());
-                let (length, size) = (kvs[0].value.len(), self.dataset.value_bytes);
+                let length = kvs[0].value.len();
+                let size = self.dataset.value_bytes;
                 ensure!(length == size, "expected {size} bytes, got {length}");
             }
             Expected::Page => {

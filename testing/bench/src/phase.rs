@@ -70,15 +70,18 @@ impl Phase {
             }
         };
         let start = Instant::now();
-        let (servers_before, generator_before) = (cluster.cpu_seconds()?, own_cpu_seconds()?);
+        let servers_before = cluster.cpu_seconds()?;
+        let generator_before = own_cpu_seconds()?;
         let result = timeout(duration + PHASE_GRACE, running).await;
         let result = result.context("the phase timed out")??;
         let cpu = cluster.cpu_seconds()? - servers_before;
         let generator = own_cpu_seconds()? - generator_before;
         // CPU time includes watch setup, which the rate excludes.
         let elapsed = start.elapsed().as_secs_f64();
-        let (rate, cpu_us) = (result.rate(), cpu * 1e6 / result.operations as f64);
-        let (server_cores, generator_cores) = (cpu / elapsed, generator / elapsed);
+        let rate = result.rate();
+        let cpu_us = cpu * 1e6 / result.operations as f64;
+        let server_cores = cpu / elapsed;
+        let generator_cores = generator / elapsed;
         println!(
             "  {} | {self}: {rate:.0}/s, {cpu_us:.2} µs of CPU each; busy cores: servers \
              {server_cores:.2}, generator {generator_cores:.2}",

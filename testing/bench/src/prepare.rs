@@ -189,7 +189,8 @@ impl Servers {
         let worker = async |first: u64, address: String| {
             let numbers = (first..count).step_by(connections);
             let requests = numbers.map(|number| (number, request(number).encode_to_vec()));
-            let (mut connection, mut responses) = (self.connect(&address).await?, Vec::new());
+            let mut connection = self.connect(&address).await?;
+            let mut responses = Vec::new();
             let collect = |number, _, message: Bytes| {
                 // A copy lets the connection reuse its read buffer.
                 responses.push((number, Response::decode(&message[..])?));

@@ -29,9 +29,12 @@ struct Row {
 }
 
 pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
-    let (etcd, hstore) = (measure_etcd(runner).await?, measure_hstore(runner).await?);
+    let etcd = measure_etcd(runner).await?;
+    let hstore = measure_hstore(runner).await?;
     let rows = [&etcd].into_iter().chain(&hstore).map(|row| {
-        let (name, command, total) = (row.name, row.command_seconds, row.total_seconds);
+        let name = row.name;
+        let command = row.command_seconds;
+        let total = row.total_seconds;
         let ratio = total / etcd.total_seconds;
         format!("{name} | {command:.1} s | {total:.1} s | {ratio:.2}")
     });
@@ -43,8 +46,10 @@ pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
 }
 
 async fn measure_etcd(runner: &Runner) -> Result<Row> {
-    let (dataset, binaries) = (runner.dataset, &runner.binaries);
-    let (etcdutl, file) = (tools::find("etcd", "etcdutl")?, binaries.join("etcd.db"));
+    let dataset = runner.dataset;
+    let binaries = &runner.binaries;
+    let etcdutl = tools::find("etcd", "etcdutl")?;
+    let file = binaries.join("etcd.db");
     let mut cluster = runner.start(System::Etcd, 1).await?;
     println!("loading etcd");
     bulk::fill(&cluster.servers(), dataset, 0).await?;
@@ -66,11 +71,14 @@ async fn measure_etcd(runner: &Runner) -> Result<Row> {
 }
 
 async fn measure_hstore(runner: &Runner) -> Result<[Row; 3]> {
-    let (dataset, binaries) = (runner.dataset, &runner.binaries);
-    let (file, archive) = (binaries.join("hstore.snap"), binaries.join("archive"));
+    let dataset = runner.dataset;
+    let binaries = &runner.binaries;
+    let file = binaries.join("hstore.snap");
+    let archive = binaries.join("archive");
     std::fs::create_dir(&archive)?;
     let mut cluster = runner.start(System::Hstore, 1).await?;
-    let (servers, address) = (cluster.servers(), cluster.addresses[0].clone());
+    let servers = cluster.servers();
+    let address = cluster.addresses[0].clone();
     println!("loading hstore");
     // The archive holds the last tenth of the keys in its log.
     let keys = dataset.keys - dataset.keys / 10;
@@ -90,7 +98,8 @@ async fn measure_hstore(runner: &Runner) -> Result<[Row; 3]> {
     };
     let recover = |_addresses| server(binaries, &["recover", "--yes"]);
     let cluster = &mut cluster;
-    let (file, archive) = (restore(&file), restore(&archive));
+    let file = restore(&file);
+    let archive = restore(&archive);
     Ok([
         time("recover after a crash", cluster, dataset, true, recover).await?,
         time("restore from a file", cluster, dataset, false, file).await?,

@@ -70,7 +70,8 @@ impl<Case: Copy + PartialEq> Rounds<Case> {
     pub(crate) fn ratios(&self, [base, case]: [Case; 2], label: &str) -> Option<[f64; 3]> {
         let pairs = || self.values(case, label).zip(self.values(base, label));
         let ratios = || pairs().map(|(value, base)| value / base);
-        let (lowest, highest) = (ratios().reduce(f64::min)?, ratios().reduce(f64::max)?);
+        let lowest = ratios().reduce(f64::min)?;
+        let highest = ratios().reduce(f64::max)?;
         Some([lowest, median(ratios())?, highest])
     }
 
@@ -107,7 +108,8 @@ impl<Case: Copy + PartialEq + Display> Rounds<Case> {
         cases: impl IntoIterator<Item = Case>,
         mut run: impl AsyncFnMut(Case) -> Result<Vec<Figure>>,
     ) -> Result<Rounds<Case>> {
-        let (mut results, mut order) = (Rounds::new(rounds), Vec::from_iter(cases));
+        let mut results = Rounds::new(rounds);
+        let mut order = Vec::from_iter(cases);
         for round in 1..=rounds {
             for &case in &order {
                 println!("round {round} of {rounds}: {case}");

@@ -226,10 +226,8 @@ async fn connection_bytes(runner: &Runner, options: &Options) -> Result<u64> {
 }
 
 async fn measure_size(runner: &Runner, options: &Options, keys: u64) -> Result<Row> {
-    let (dataset, duration) = (
-        Dataset::new(keys, runner.dataset.value_bytes),
-        runner.duration,
-    );
+    let dataset = Dataset::new(keys, runner.dataset.value_bytes);
+    let duration = runner.duration;
     let mut cluster = runner.start(System::Hstore, options.nodes).await?;
     let servers = cluster.servers();
     let subset = Dataset::new(keys.min(SINGLE_PUTS_MAX), dataset.value_bytes);
@@ -300,7 +298,8 @@ async fn cpu(
     label: &str,
     operations: impl Future<Output = Result<u64>>,
 ) -> Result<f64> {
-    let (start, before) = (Instant::now(), cluster.cpu_seconds()?);
+    let start = Instant::now();
+    let before = cluster.cpu_seconds()?;
     let operations = operations.await?;
     let cpu = cluster.cpu_seconds()? - before;
     println!("  {label} in {:.1} s", start.elapsed().as_secs_f64());
@@ -334,7 +333,8 @@ impl Writer<'_> {
 
 /// Renders the tables for all key counts. Phases that were not selected are omitted.
 fn render(runner: &Runner, options: &Options, rows: &[Row]) -> String {
-    let (mut costs, mut latencies) = (Vec::new(), Vec::new());
+    let mut costs = Vec::new();
+    let mut latencies = Vec::new();
     for Row {
         keys,
         cost,
@@ -410,7 +410,7 @@ mod tests {
 
     #[test]
     fn renders_a_row_per_key_count_and_activity() {
-        let text = render_sample("scale");
+        let text = render_sample("bench scale");
         let line = "| 1000 | 1.00 | 2.00 | 3.00 | 2 | 1049 | 3 | 1.50 |";
         assert!(text.contains(line), "{text}");
         let line = "| 1000 | watcher behind | 2.0 | 1.50 | 1.50 | 1.50 | 1.50 |";
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn single_phase_omits_other_tables() {
-        let text = render_sample("scale --phase watcher-behind");
+        let text = render_sample("bench scale --phase watcher-behind");
         assert!(!text.contains("CPU"), "{text}");
         assert!(text.contains("| watcher behind |"), "{text}");
     }

@@ -67,7 +67,8 @@ async fn create_users(root: Endpoint) -> Result<()> {
         auth.user_add(user).await?;
         auth.role_add(AuthRoleAddRequest { name: name.into() })
             .await?;
-        let (user, role) = (name.into(), name.into());
+        let user = name.into();
+        let role = name.into();
         auth.user_grant_role(AuthUserGrantRoleRequest { user, role })
             .await?;
     }
@@ -123,12 +124,14 @@ impl Cluster {
     ) -> Result<T> {
         let tls = self.servers().tls.context("the cluster lacks TLS")?;
         let mut auth = AuthClient::new(self.as_root(0).connect().await?);
-        let (user, role) = (USER.into(), ROOT.into());
+        let user = USER.into();
+        let role = ROOT.into();
         let grant = auth.user_grant_role(AuthUserGrantRoleRequest { user, role });
         timeout(TIMEOUT, grant).await??;
         wait_for_access(self, &tls, true).await?;
         let result = work.await?;
-        let (name, role) = (USER.into(), ROOT.into());
+        let name = USER.into();
+        let role = ROOT.into();
         let revoke = auth.user_revoke_role(AuthUserRevokeRoleRequest { name, role });
         timeout(TIMEOUT, revoke).await??;
         wait_for_access(self, &tls, false).await?;

@@ -19,7 +19,8 @@ pub(crate) struct Options {
 
 #[allow(clippy::unused_async, reason = "every benchmark has this signature")]
 pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
-    let (rounds, megabytes) = (runner.rounds, options.megabytes);
+    let rounds = runner.rounds;
+    let megabytes = options.megabytes;
     let task = format!("takeover --pause --rounds {rounds} --megabytes {megabytes} --server");
     let mut command = Command::new(shell::sibling_binary(TOOL)?);
     command.args(task.split(' '));

@@ -23,7 +23,8 @@ pub(crate) async fn measure(runner: &Runner, (): &()) -> Result<String> {
     let dataset = Dataset::new(runner.dataset.keys, VALUE_BYTES);
     let phase = Phase::Clients(Operation::Put, Pace::Closed(CLIENTS));
     let run = async |case| {
-        let (system, layout) = (System::Hstore, Layout::local(NODES));
+        let system = System::Hstore;
+        let layout = Layout::local(NODES);
         let security = if case == WITH_TLS {
             Security::Tls
         } else {

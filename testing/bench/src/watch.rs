@@ -94,7 +94,8 @@ impl Watchers {
         streams: Streams,
         request: impl Fn(u64) -> WatchCreateRequest,
     ) -> Result<Watchers> {
-        let (mut watchers, mut created) = (Watchers::default(), 0);
+        let mut watchers = Watchers::default();
+        let mut created = 0;
         let counts = Arc::clone(&watchers.counts);
         for (first, address) in (0..).zip(endpoints) {
             let numbers = (first..count).step_by(endpoints.len());
@@ -194,7 +195,8 @@ async fn receive(
                 bail!("the server closed a watch stream");
             };
             let response = WatchResponse::decode(message)?;
-            let (reason, events) = (&response.cancel_reason, &response.events);
+            let reason = &response.cancel_reason;
+            let events = &response.events;
             ensure!(!response.canceled, "a watch was canceled: {reason}");
             if response.created {
                 credit += 1;

@@ -54,14 +54,16 @@ async fn main() -> std::process::ExitCode {
 pub(crate) fn server(release: &Release) -> Result<PathBuf> {
     let target = shell::target()?;
     let dir = target.join("released").join(release.commit);
-    let (server, cli) = (dir.join("hstore-server"), dir.join("hstore-cli"));
+    let server = dir.join("hstore-server");
+    let cli = dir.join("hstore-cli");
     if server.is_file() && cli.is_file() {
         return Ok(server);
     }
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }
-    let (source, workspace) = (dir.join("source"), dir.join("workspace"));
+    let source = dir.join("source");
+    let workspace = dir.join("workspace");
     fs::create_dir_all(&source)?;
     release
         .export(&source)
@@ -141,7 +143,8 @@ fn with_released_raft(
 
 /// Links this tree's packages into `workspace`, and adds one that runs the released programs.
 fn write_workspace(workspace: &Path, source: &Path) -> Result<()> {
-    let (root, package) = (shell::root(), workspace.join("released-server"));
+    let root = shell::root();
+    let package = workspace.join("released-server");
     for directory in ["src/bin", "tests"] {
         fs::create_dir_all(package.join(directory))?;
     }

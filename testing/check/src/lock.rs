@@ -195,7 +195,8 @@ fn check_grant(grant: &Grant, lock: &Lock, violations: &mut Violations) {
             .filter(|span| span.from < *token && span.contains(*at));
         if let Some(Lifespan { from, until }) = older.next().filter(|_| other != key) {
             violations.push(Kind::LockShared, &[], Some(*at), || {
-                let (key, other) = (quoted(key), quoted(other));
+                let key = quoted(key);
+                let other = quoted(other);
                 format!(
                     "{key} (token {token}) was granted the lock at revision {at}, but {other} \
                      (token {from}) held it until revision {until}"

@@ -204,8 +204,10 @@ impl Model {
     fn put(&mut self, put: &Put) -> Reply {
         let current = self.get(&put.key).cloned();
         let revision = self.next_revision();
-        let (mut value, mut lease) = (put.value.clone(), put.lease);
-        let (mut version, mut create) = (1, revision);
+        let mut value = put.value.clone();
+        let mut lease = put.lease;
+        let mut version = 1;
+        let mut create = revision;
         if let Some(current) = &current {
             version = current.meta.version.saturating_add(1);
             create = current.meta.create_revision;
@@ -284,7 +286,8 @@ impl Model {
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
         let in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
-        let (mut count, mut matched) = (0, 0);
+        let mut count = 0;
+        let mut matched = 0;
         let mut records: Vec<Record> = Vec::new();
         for (key, cell) in self.visible(&range.keys, at) {
             count += 1;

@@ -41,7 +41,8 @@ impl FakeNode {
         let address = incoming.local_addr().unwrap().to_string();
         let state = Arc::new(Mutex::new(State::default()));
         state.lock().unwrap().steps.extend(steps);
-        let (shared, node_id) = (Arc::clone(&state), state::node_id(&address));
+        let shared = Arc::clone(&state);
+        let node_id = state::node_id(&address);
         let service = service_fn(move |request| {
             let state = Arc::clone(&shared);
             Call { state, request }

@@ -60,10 +60,11 @@ impl FakeNode {
         self.tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (handshake, backend) = (acceptor.accept(stream), backend.clone());
+                let handshake = acceptor.accept(stream);
+                let backend = backend.clone();
                 connections.spawn(async move {
-                    let (mut stream, mut node) =
-                        (handshake.await?, TcpStream::connect(backend).await?);
+                    let mut stream = handshake.await?;
+                    let mut node = TcpStream::connect(backend).await?;
                     tokio::io::copy_bidirectional(&mut stream, &mut node).await
                 });
             }

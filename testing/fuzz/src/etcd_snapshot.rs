@@ -52,7 +52,8 @@ pub fn run(input: &Input) -> bool {
 }
 
 fn convert(file: &[u8]) -> Result<(), Error> {
-    let (disk, path) = (Arc::new(MemoryDisk::new()), Path::new("/in/db"));
+    let disk = Arc::new(MemoryDisk::new());
+    let path = Path::new("/in/db");
     disk.create_dir_all(Path::new("/in")).unwrap();
     disk.open(path, OpenMode::Create)
         .unwrap()

@@ -69,7 +69,9 @@ pub fn run(Input(steps): &Input) -> bool {
     let mut input = BytesMut::from(PREFACE);
     let mut handlers: Vec<(Body, Responder)> = Vec::new();
     let context = &mut Context::from_waker(Waker::noop());
-    let (mut next_stream, mut accepted, mut failed) = (1_u32, false, false);
+    let mut next_stream = 1_u32;
+    let mut accepted = false;
+    let mut failed = false;
     for step in steps {
         let mut send = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
             input.put_uint(payload.len() as u64, 3);

@@ -35,14 +35,16 @@ pub struct Input {
 
 impl<'a> Arbitrary<'a> for Input {
     fn arbitrary(source: &mut Unstructured<'a>) -> arbitrary::Result<Input> {
-        let (document, is_merge) = (value(source, 4)?, source.ratio(1, 5)?);
+        let document = value(source, 4)?;
+        let is_merge = source.ratio(1, 5)?;
         let patch = if is_merge {
             value(source, 4)?
         } else {
             let operations = (0..source.int_in_range(1..=3)?).map(|_| {
                 let op =
                     source.choose(&["add", "add", "copy", "move", "remove", "replace", "test"])?;
-                let (path, from) = (pointer(source, &document)?, pointer(source, &document)?);
+                let path = pointer(source, &document)?;
+                let from = pointer(source, &document)?;
                 Ok(json!({ "op": op, "path": path, "from": from, "value": value(source, 2)? }))
             });
             operations.collect::<arbitrary::Result<_>>()?
@@ -105,7 +107,9 @@ pub fn run(input: &Input) -> bool {
         mutate(&mut document, &damage.0);
         mutate(&mut patch, &damage.1);
     }
-    let (mut machine, mut view, mut index) = (Machine::default(), MemoryView::default(), 0);
+    let mut machine = Machine::default();
+    let mut view = MemoryView::default();
+    let mut index = 0;
     let mut apply = |function, query| {
         let change = Change::new("k".into(), function, query);
         let command = Command::Change(Box::new(ChangeCommand {

@@ -37,7 +37,8 @@ pub struct Input {
 
 /// Checks the properties. Returns whether the log could be read.
 pub fn run(input: &Input) -> bool {
-    let (disk, dir) = (Arc::new(MemoryDisk::new()), Path::new("/wal"));
+    let disk = Arc::new(MemoryDisk::new());
+    let dir = Path::new("/wal");
     let written: Vec<LogEntry> = (0..).zip(input.payload_lengths).map(entry).collect();
     let (mut wal, _) = Wal::open(disk.clone(), dir, OPTIONS).unwrap();
     // Every kind of record occurs.

@@ -16,7 +16,8 @@ pub fn watch_until_refused(address: &str) -> Result<Vec<TcpStream>> {
     );
     let mut held = Vec::new();
     loop {
-        let (mut stream, mut status) = (TcpStream::connect(address)?, [0; 12]);
+        let mut stream = TcpStream::connect(address)?;
+        let mut status = [0; 12];
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
         stream

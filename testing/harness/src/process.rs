@@ -78,7 +78,8 @@ impl Process {
         poll(&format!("the output contains {text:?}"), limit, || {
             (self.has_exited() || self.output().contains(text)).then_some(())
         })?;
-        let (status, is_found) = (self.exit_status(), self.output().contains(text));
+        let status = self.exit_status();
+        let is_found = self.output().contains(text);
         ensure!(is_found, "exited before printing {text:?}: {status:?}");
         Ok(())
     }
@@ -185,7 +186,8 @@ impl Process {
 
     /// Counts open file descriptors: those for files with `extension`, and all others.
     pub fn open_fds(&self, extension: &str) -> Result<(usize, usize)> {
-        let (mut matching, mut other) = (0, 0);
+        let mut matching = 0;
+        let mut other = 0;
         for fd in fs::read_dir(format!("/proc/{}/fd", self.id()))? {
             // A descriptor that was closed concurrently has no target.
             let target = fd.and_then(|fd| fs::read_link(fd.path()));

@@ -128,7 +128,8 @@ fn detect(
     bug: &'static str,
 ) -> Option<Detection> {
     let start = Instant::now();
-    let (control, simulator) = (simulator, simulator.with_bug(bug));
+    let control = simulator;
+    let simulator = simulator.with_bug(bug);
     let known = list.get(bug);
     let is_expected =
         |reasons: &str| options.record || known.is_none_or(|known| known.matches(reasons));

@@ -194,7 +194,8 @@ fn record(simulator: &Simulator, spec: &RunSpec) -> Result<()> {
 
 fn replay(simulator: &Simulator, spec: &RunSpec) -> Result<()> {
     let runs = parallel::map(2, &[spec, spec], |spec| simulator.run(spec, None, None));
-    let (first, second) = (&runs[0], &runs[1]);
+    let first = &runs[0];
+    let second = &runs[1];
     println!("{}", first.line);
     if first.hash.is_some() && first.hash == second.hash {
         println!("replay: the traces match");
@@ -269,7 +270,8 @@ fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
         }
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
         totals.add(spec, outcome);
-        let (runs, seconds) = (totals.runs(), start.elapsed().as_secs());
+        let runs = totals.runs();
+        let seconds = start.elapsed().as_secs();
         if runs.is_multiple_of(PROGRESS) {
             println!("sim: {runs} of {total} seeds after {seconds} s");
         }

@@ -150,7 +150,8 @@ fn parse_outcome(line: String) -> Outcome {
 
 /// Runs a command and returns its stdout. Kills it after `RUN_TIMEOUT`.
 fn run_with_timeout(command: &mut Command) -> Result<String> {
-    let (stdout, stderr) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    let stdout = NamedTempFile::new()?;
+    let stderr = NamedTempFile::new()?;
     let mut process =
         Process::start_logging_stderr(command.stdout(stdout.reopen()?), stderr.path())?;
     let status = poll("the simulator exits", RUN_TIMEOUT, || process.exit_status())?;

@@ -86,7 +86,8 @@ impl Totals {
                 *invalid += 1;
             }
             _ => {
-                let (seed, scenario) = (spec.seed, &spec.scenario);
+                let seed = spec.seed;
+                let scenario = &spec.scenario;
                 println!("sim: seed {seed} of {scenario} failed: {}", outcome.reason);
                 println!("  cargo xtask sim --seed {seed} --scenario {scenario}");
                 self.failed += 1;
@@ -241,7 +242,8 @@ mod tests {
                 };
                 let limit = runs * 10 * percent + allowance;
                 assert_eq!(batch(limit), "");
-                let (unchecked, total) = (limit + 1, runs * 1000);
+                let unchecked = limit + 1;
+                let total = runs * 1000;
                 let expected =
                     format!("{unchecked} of {total} {kind} are unchecked (limit: {limit})");
                 assert_eq!(batch(unchecked), expected);

@@ -15,7 +15,8 @@ const SILENCE_LIMIT: Duration = Duration::from_millis(400);
 
 /// Follows a schedule that starts now, and returns the violations.
 pub(crate) async fn check(world: &World, schedule: &[FaultEvent]) -> Vec<String> {
-    let (started_at, mut violations) = (Instant::now(), Vec::new());
+    let started_at = Instant::now();
+    let mut violations = Vec::new();
     for FaultEvent { at_ms, kind, .. } in schedule {
         sleep_until(started_at + Duration::from_millis(*at_ms)).await;
         let limit = match kind {

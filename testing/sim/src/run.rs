@@ -99,7 +99,8 @@ struct Run<'p> {
 impl Run<'_> {
     fn new(world: World, plan: &Plan) -> Run<'_> {
         let operator = Operator::new(world.clone());
-        let (mix, has_changes) = (plan.mix.clone(), plan.change_clients() > 0);
+        let mix = plan.mix.clone();
+        let has_changes = plan.change_clients() > 0;
         let clients = Clients::with_changes(world.clone(), mix, plan.checks_log(), has_changes);
         if plan.repeats_writes() {
             clients.repeat_writes();

@@ -143,7 +143,8 @@ pub fn add_user(name: &str, password: Option<&str>) -> AuthCommand {
 
 /// Builds the command that gives a role to a user.
 pub fn grant_role(user: &str, role: &str) -> AuthCommand {
-    let (user, role) = (user.into(), role.into());
+    let user = user.into();
+    let role = role.into();
     AuthCommand::GrantRole { user, role }
 }
 

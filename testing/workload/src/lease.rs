@@ -71,7 +71,8 @@ async fn round<L: LeaseClient>(
     key: Bytes,
 ) {
     let recorder = worker.recorder.clone();
-    let (suggested, sent_at) = (Lease::random(&mut worker.rng, 2..9), recorder.now());
+    let suggested = Lease::random(&mut worker.rng, 2..9);
+    let sent_at = recorder.now();
     let Some(Lease { id, ttl }) = leases.grant(&mut worker.rng, suggested).await else {
         return;
     };

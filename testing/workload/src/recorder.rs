@@ -98,7 +98,8 @@ impl SharedRecorder {
 
     /// Records the response to the request `id`, which was `call`.
     pub fn complete(&self, id: OperationId, call: &Call, response: Response) {
-        let (now, mut state) = (self.now(), self.state());
+        let now = self.now();
+        let mut state = self.state();
         let (revision, reply) = match response {
             Ok(success) => success,
             Err(code) => return state.recorder.fail(id, now, code),

@@ -119,9 +119,11 @@ fn run_cluster(target: Target<'_>, bin: &Path) -> Result<()> {
         command.env("HSTORE_RUNTIME_DIR", home.path().join("runtime"));
         command
     };
-    let (mut nodes, mut addresses) = (Vec::new(), Vec::<String>::new());
+    let mut nodes = Vec::new();
+    let mut addresses = Vec::<String>::new();
     for name in ["n1", "n2", "n3"] {
-        let ((_client, client), (_peer, peer)) = (reserve_address()?, reserve_address()?);
+        let (_client, client) = reserve_address()?;
+        let (_peer, peer) = reserve_address()?;
         let mut server = command("hstore-server");
         match addresses.first() {
             None => server.arg("start"),

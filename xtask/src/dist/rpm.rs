@@ -17,7 +17,8 @@ pub(super) fn build(
     output: &Path,
     payload: &str,
 ) -> Result<PathBuf> {
-    let (scratch, package) = (tempfile::tempdir()?, path(target, output));
+    let scratch = tempfile::tempdir()?;
+    let package = path(target, output);
     let license = if target.is_static {
         "Apache-2.0 AND LGPL-2.1-or-later"
     } else {

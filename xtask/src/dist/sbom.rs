@@ -131,7 +131,8 @@ fn describe(tree: &str, lock: &str, mut components: Vec<Value>) -> Result<Value>
 fn parse_line(line: &str, lock: &str) -> Option<(usize, Value)> {
     let (package, license) = line.rsplit_once('|')?.0.rsplit_once('|')?;
     let mut words = package.split(' ');
-    let (depth, name) = (words.next()?.parse().ok()?, words.next()?);
+    let depth = words.next()?.parse().ok()?;
+    let name = words.next()?;
     let version = words.next()?.strip_prefix('v')?;
     let mut component = library(name, version, license);
     // Only the crates of a registry have a checksum, and a name there.

@@ -59,7 +59,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         return Ok(());
     }
-    let (root, target) = (shell::root(), shell::target()?);
+    let root = shell::root();
+    let target = shell::target()?;
     require_releasable(&root, VERSION)?;
     let default = target.join("release-check.txt");
     let runner = Runner {
@@ -83,7 +84,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if !remaining.is_empty() {
         println!("release-check: remaining: {}", remaining.join(" "));
     }
-    let (passed, total) = (all.len() - remaining.len(), all.len());
+    let passed = all.len() - remaining.len();
+    let total = all.len();
     println!("release-check: {VERSION} passed {passed} of {total} steps");
     ensure!(
         failed.is_empty(),

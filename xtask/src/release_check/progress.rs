@@ -53,7 +53,8 @@ impl Progress {
                 "{path} has uncommitted changes; commit or remove them"
             );
         }
-        let (task, variables) = (step.task(size), step.variables(size));
+        let task = step.task(size);
+        let variables = step.variables(size);
         let mut text = format!("{task} {variables:?} {}", self.compiler);
         let files = shell::read(&mut git("ls-files --stage -z"))?;
         text.extend(files.split('\0').filter(|entry| {

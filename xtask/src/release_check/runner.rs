@@ -93,7 +93,8 @@ impl Runner {
 
     /// Runs a step, records its pass and returns its duration in seconds.
     fn execute(&self, step: &Step) -> Result<u64> {
-        let (key, start) = (self.progress.key(step, self.size)?, Instant::now());
+        let key = self.progress.key(step, self.size)?;
+        let start = Instant::now();
         let logs = self.target.join("release-check");
         fs::create_dir_all(&logs)?;
         run_logged(

@@ -298,7 +298,9 @@ mod tests {
 
     #[test]
     fn a_file_is_an_input_only_of_the_steps_that_use_it() {
-        let (root, metadata, steps) = (shell::root(), metadata().unwrap(), all());
+        let root = shell::root();
+        let metadata = metadata().unwrap();
+        let steps = all();
         for path in steps.iter().flat_map(|step| &step.inputs.paths) {
             assert!(root.join(path).exists(), "{path}");
         }

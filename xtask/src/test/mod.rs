@@ -92,12 +92,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Returns the selected tests, and the number of matching tests that were left out.
 fn select(options: &Options, programs: &[Program]) -> (Vec<Job>, usize) {
-    let (mut jobs, mut left_out) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut left_out = 0;
     for program in programs {
         for test in program.tests.iter().filter(|test| options.matches(test)) {
             let name = format!("{} {test}", program.name);
             if options.selects(program.is_quick && selection::is_quick(&name)) {
-                let (command, load) = (program.command(test), selection::load(&name));
+                let command = program.command(test);
+                let load = selection::load(&name);
                 jobs.push(Job::new(name, command, load));
             } else {
                 left_out += 1;
@@ -131,7 +133,8 @@ fn external_runner(options: &Options) -> Result<std::process::Command> {
 }
 
 fn print_result(finished: &Finished, position: &str, options: &Options) {
-    let (name, seconds) = (&finished.name, finished.elapsed.as_secs_f64());
+    let name = &finished.name;
+    let seconds = finished.elapsed.as_secs_f64();
     let print = |label| println!("{label:>7} {seconds:6.1} s  {position:>9}  {name}");
     match &finished.outcome {
         Outcome::Failed { cause, output } => {
@@ -149,7 +152,8 @@ fn record_times(results: &mut [Finished], options: &Options) -> Result<()> {
     results.sort_by_key(|finished| std::cmp::Reverse(finished.cpu));
     let mut text = "CPU s\twall s\ttest\n".to_owned();
     for finished in &*results {
-        let (cpu, wall) = (finished.cpu.as_secs_f64(), finished.elapsed.as_secs_f64());
+        let cpu = finished.cpu.as_secs_f64();
+        let wall = finished.elapsed.as_secs_f64();
         writeln!(text, "{cpu:.2}\t{wall:.2}\t{}", finished.name)?;
     }
     let file = match (options.quick, options.slow) {
@@ -169,7 +173,9 @@ fn record_times(results: &mut [Finished], options: &Options) -> Result<()> {
 
 /// Lists the tests that did not pass, and returns the totals.
 fn summarize(results: &[Finished]) -> String {
-    let (mut passed, mut not_run, mut failed) = (0, 0, Vec::new());
+    let mut passed = 0;
+    let mut not_run = 0;
+    let mut failed = Vec::new();
     for Finished { name, outcome, .. } in results {
         match outcome {
             Outcome::Passed => passed += 1,

@@ -94,7 +94,8 @@ pub(super) fn run(
     mut report: impl FnMut(&Finished),
 ) -> Result<Vec<Finished>> {
     pending.sort_by_key(|job| job.load);
-    let (mut running, mut results) = (Vec::<Running>::new(), Vec::new());
+    let mut running = Vec::<Running>::new();
+    let mut results = Vec::new();
     let mut reaped_cpu = children_cpu()?;
     loop {
         let loads: Vec<_> = running.iter().map(|it| it.job.load).collect();
@@ -141,7 +142,8 @@ struct Running {
 
 impl Running {
     fn start(mut job: Job) -> Result<Running> {
-        let (output, notes) = (NamedTempFile::new()?, NamedTempFile::new()?);
+        let output = NamedTempFile::new()?;
+        let notes = NamedTempFile::new()?;
         let child = job
             .command
             .env(NOT_RUN_VARIABLE, notes.path())

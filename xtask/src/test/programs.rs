@@ -81,7 +81,8 @@ fn is_quick(target: &Target) -> bool {
 }
 
 fn describe(artifact: Artifact, packages: &[Package]) -> Result<Program> {
-    let (target, manifest) = (artifact.target, artifact.manifest_path);
+    let target = artifact.target;
+    let manifest = artifact.manifest_path;
     let package = packages.iter().find(|it| it.manifest_path == manifest);
     let mut name = package.context("a test has no package")?.name.clone();
     if target.kind == ["test"] {

@@ -34,7 +34,8 @@ pub(super) struct Import {
 /// Returns the imports among the children of `dir`, which lies in a crate's `src/`.
 pub(super) fn among_children(texts: &BTreeMap<&str, String>, dir: &str) -> BTreeSet<Import> {
     let (package, parent) = dir.split_once("src/").expect("the directory is in src/");
-    let (root, parent) = (format!("{package}src/"), module_path(parent));
+    let root = format!("{package}src/");
+    let parent = module_path(parent);
     let mut source = Source::default();
     for (file, text) in texts {
         let Some(stem) = file
@@ -101,7 +102,8 @@ struct Leaf {
 impl<'a> Source<'a> {
     fn scan(&mut self, file: &'a str, module: &[String], tokens: TokenStream) {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-        let (mut rest, mut is_public) = (&tokens[..], false);
+        let mut rest = &tokens[..];
+        let mut is_public = false;
         while let [token, tail @ ..] = rest {
             let follows_pub = std::mem::take(&mut is_public);
             rest = match (token, tail) {

@@ -62,7 +62,8 @@ struct Page {
 impl Page {
     fn parse(text: &str) -> Page {
         let mut page = Page::default();
-        let (mut in_block, mut in_span) = (false, false);
+        let mut in_block = false;
+        let mut in_span = false;
         for (index, line) in text.lines().enumerate() {
             let is_fence = line.trim_start().starts_with("```");
             in_block ^= is_fence;
@@ -91,7 +92,8 @@ impl Page {
     fn add_heading(&mut self, title: &str) {
         let mut base = title.to_lowercase().replace(' ', "-");
         base.retain(|it| it.is_alphanumeric() || "-_".contains(it));
-        let (mut anchor, mut repeats) = (base.clone(), 0);
+        let mut anchor = base.clone();
+        let mut repeats = 0;
         while !self.anchors.insert(anchor) {
             repeats += 1;
             anchor = format!("{base}-{repeats}");

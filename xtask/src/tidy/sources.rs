@@ -1,5 +1,5 @@
-//! Per-file rules: module docs, file length, use of openraft and of Linux, audited writes and
-//! machine-specific paths.
+//! Per-file rules: module docs, file length, plain bindings, use of openraft and of Linux, audited
+//! writes and machine-specific paths.
 //!
 //! The rules see only a file's name and contents, and never access the disk.
 
@@ -74,6 +74,10 @@ pub(super) fn check(name: &str, text: &str) -> Vec<Violation> {
                 format!("has {lines} lines (limit: {LINES_MAX}); split the file"),
             ));
         }
+        violations.extend(tuple_bindings(text).map(|line| {
+            let message = "binds several values through a tuple; write one `let` for each";
+            Violation::new(format!("{name}:{line}"), message)
+        }));
         if !name.starts_with(CONSENSUS_DIR)
             && let Some(line) = text.lines().position(uses_openraft)
         {
@@ -138,6 +142,28 @@ fn check_key_writes(name: &str, text: &str) -> Option<String> {
     ))
 }
 
+/// Returns the lines on which a statement of the form `let (a, b) = (x, y);` starts.
+fn tuple_bindings(text: &str) -> impl Iterator<Item = usize> {
+    let starts = text.match_indices("let (").filter(|(offset, _)| {
+        let is_statement = text[..*offset].trim_end_matches(' ').ends_with('\n');
+        let after_pattern = after_parentheses(&text[*offset..]).filter(|_| is_statement);
+        let value = after_pattern.and_then(|rest| rest.trim_start().strip_prefix('='));
+        let tuple = value.map(str::trim_start).filter(|it| it.starts_with('('));
+        (tuple.and_then(after_parentheses)).is_some_and(|rest| rest.starts_with(';'))
+    });
+    starts.map(|(offset, _)| text[..offset].matches('\n').count() + 1)
+}
+
+/// Returns the text after the first pair of matching parentheses.
+fn after_parentheses(text: &str) -> Option<&str> {
+    let mut depth = 0;
+    let end = text.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        c == ')' && depth == 0
+    })?;
+    Some(&text[end + 1..])
+}
+
 fn uses_openraft(line: &str) -> bool {
     let code = line.trim_start();
     !code.starts_with("//") && code.contains(concat!("open", "raft::"))
@@ -176,6 +202,20 @@ mod tests {
         let lines = |n: usize| format!("{MODULE_DOC}{}", "// x\n".repeat(n - 1));
         assert!(messages("a.rs", &lines(800)).is_empty());
         assert_eq!(messages("a.rs", &lines(801)).len(), 1);
+    }
+
+    #[test]
+    fn each_value_has_a_binding_of_its_own() {
+        for (statement, is_allowed) in [
+            ("let (a, b) = (x, f(y));", false),
+            ("let (a, (b, c)) = (\n x,\n y,\n);", false),
+            ("let (a, b) = split(x);", true),
+            ("let (a, b) = (x + y).split();", true),
+            ("let (Some(a), Some(b)) = (x, y) else { return };", true),
+        ] {
+            let lines: Vec<_> = tuple_bindings(&format!("{{\n    {statement}")).collect();
+            assert_eq!(lines, &[2][usize::from(is_allowed)..], "{statement}");
+        }
     }
 
     #[test]

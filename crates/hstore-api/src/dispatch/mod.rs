@@ -88,7 +88,9 @@ impl Dispatcher {
         options: ApiConfig,
         stats_history: Arc<StatsHistory>,
     ) -> Dispatcher {
-        let (node, limits, settings) = (context.node.clone(), context.limits, &context.settings);
+        let node = context.node.clone();
+        let limits = context.limits;
+        let settings = &context.settings;
         let message_bytes_max = limits.request_bytes_max + MESSAGE_OVERHEAD_BYTES;
         let body_bytes_max = message_bytes_max + BODY_OVERHEAD_BYTES;
         let pools = Pools::new(settings.memory_bytes, body_bytes_max + BODY_OVERHEAD_BYTES);
@@ -429,7 +431,8 @@ impl Dispatcher {
         mut request: http::Request<BodySource>,
         request_slot: RequestSlot,
     ) -> Result<ServiceFuture, Status> {
-        let (path, level) = (method.path, method.access);
+        let path = method.path;
+        let level = method.access;
         let authorized = authorized.and_then(|()| {
             admit::check_management(self.node(), self.caller(), self.options(), method)
         });

@@ -100,7 +100,8 @@ impl Services {
         stats_history: Arc<StatsHistory>,
         audit_log: Arc<AuditLog>,
     ) -> Services {
-        let (node, limits) = (|| context.node.clone(), context.limits);
+        let node = || context.node.clone();
+        let limits = context.limits;
         let auth = EtcdAuthServer::new(AuthService::new(
             node(),
             limits,

@@ -145,7 +145,8 @@ impl StoppedNode {
         let NodeStatus {
             member, cluster, ..
         } = &self.last_status;
-        let (address, name) = (&member.client_address, &member.name);
+        let address = &member.client_address;
+        let name = &member.name;
         let detail = format!(
             "the node is in standby. Use another member, or run `hstore-server restart -h {address} \
              {name} --cluster {cluster}`"
@@ -165,7 +166,8 @@ impl StoppedNode {
         request: Request<RequestBody>,
     ) -> Result<Bytes, Status> {
         let (head, body) = request.into_parts();
-        let (headers, cluster) = (&head.headers, self.last_status.cluster);
+        let headers = &head.headers;
+        let cluster = self.last_status.cluster;
         let method = Method::find(head.uri.path()).expect("every handler has a row");
         admit::check(Port::Client, caller, &ApiConfig::default(), method)?;
         cluster_id::check_ids(headers, cluster, self.last_status.node)?;
@@ -216,7 +218,8 @@ impl StoppedNode {
     }
 
     fn auth(&self) -> Arc<Auth> {
-        let (own, reported) = (self.applied_auth.borrow(), self.reported_auth.borrow());
+        let own = self.applied_auth.borrow();
+        let reported = self.reported_auth.borrow();
         Arc::clone(std::cmp::max_by_key(&*own, &*reported, |auth| {
             position(auth)
         }))
@@ -244,7 +247,8 @@ impl StoppedNode {
     }
 
     fn describe(&self) -> GetStandbyResponse {
-        let (own, membership) = (&self.last_status, self.membership.borrow());
+        let own = &self.last_status;
+        let membership = self.membership.borrow();
         let rows = membership.members.iter().map(|(node, member)| {
             let mut row = MemberStatus {
                 member: Some(render::member(*node, member.clone())),

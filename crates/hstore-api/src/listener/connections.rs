@@ -70,12 +70,14 @@ impl Server {
     /// Serves `listener` until shutdown begins and all connections have closed. Each connection
     /// finishes its in-flight requests.
     pub(super) async fn serve(self, listener: impl Listen, limit: Arc<ConnectionSlots>) {
-        let (server, tasks) = (Arc::new(self), TaskTracker::new());
+        let server = Arc::new(self);
+        let tasks = TaskTracker::new();
         {
             let mut connections = pin!(incoming(listener, limit, server.shutdown.clone()));
             while let Some(Ok(connection)) = connections.next().await {
                 let runtime = connection.thread().runtime().clone();
-                let (server, requests) = (Arc::clone(&server), tasks.clone());
+                let server = Arc::clone(&server);
+                let requests = tasks.clone();
                 let serving = async move {
                     if let Err(error) = server.serve_one(connection, requests).await {
                         tracing::debug!(error, "connection failed");
@@ -93,8 +95,10 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let (slot, remote) = (connection.slot(), connection.remote_address());
-        let (evicted, aborted) = (slot.eviction(), slot.abort());
+        let slot = connection.slot();
+        let remote = connection.remote_address();
+        let evicted = slot.eviction();
+        let aborted = slot.abort();
         let checks_owner = self.handshaker.security.checks_owner;
         let socket_pair = checks_owner.then(|| connection.socket_pair()).flatten();
         let (established, presented) = tokio::select! {
@@ -112,7 +116,8 @@ impl Server {
         if !established.caller.has_certificate() {
             established.caller.owner_check = socket_pair;
         }
-        let (security, port) = (&self.handshaker.security, self.handshaker.port);
+        let security = &self.handshaker.security;
+        let port = self.handshaker.port;
         let caller = established.caller.clone();
         let client = ClientId::new(&remote.to_string());
         let revoked = aborted.run_until_cancelled(security.revoked(port, &caller));
@@ -133,7 +138,8 @@ impl Server {
     fn audit_handshake(&self, remote: SocketAddr, certificate: &Presented, error: &io::Error) {
         use io::ErrorKind::{InvalidData, PermissionDenied};
         if matches!(error.kind(), InvalidData | PermissionDenied) {
-            let (log, port) = (self.service.audit_log(), self.handshaker.port);
+            let log = self.service.audit_log();
+            let port = self.handshaker.port;
             log.refused_certificate(port, remote, certificate, &describe(error));
         }
     }
@@ -248,7 +254,8 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
         let in_flight = self.slot.begin_request();
         self.has_partial_head.store(false, Relaxed);
         let response = self.service.handle(request.map(RequestBody::Http1));
-        let (budget, upgrade) = (Arc::clone(&self.budget), Arc::clone(&self.upgrade));
+        let budget = Arc::clone(&self.budget);
+        let upgrade = Arc::clone(&self.upgrade);
         let slot = Arc::clone(&self.slot);
         async move {
             let mut response = response.await?;
@@ -347,7 +354,8 @@ mod tests {
                 idle_timeout: Duration::from_secs(100),
                 ..service().await
             };
-            let ((server, mut client), start) = (duplex(4096), tokio::time::Instant::now());
+            let (server, mut client) = duplex(4096);
+            let start = tokio::time::Instant::now();
             let requests = async move {
                 client.write_all(request.as_bytes()).await.unwrap();
                 tokio::time::sleep(Duration::from_secs(40)).await;

@@ -312,7 +312,8 @@ mod tests {
                 TcpStream::connect(address).await.unwrap(),
             )
         };
-        let ((mut one, _client), (mut two, _other)) = (connect().await, connect().await);
+        let (mut one, _client) = connect().await;
+        let (mut two, _other) = connect().await;
         let first = within(one.next()).await.unwrap().unwrap();
         let waiting = timeout(Duration::from_millis(50), two.next()).await;
         assert!(waiting.is_err());

@@ -169,10 +169,12 @@ impl Api {
     /// Samples statistics and follows the cluster for the dashboard. Run it once per `Api`. It
     /// never completes, so drop it when the node stops.
     pub fn run_background(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (history, state) = (Arc::clone(&self.history), self.node.leader_state());
+        let history = Arc::clone(&self.history);
+        let state = self.node.leader_state();
         let counting = async move { history.elections.count(state).await };
         let observing = self.port.poll_cluster();
-        let (node, history) = (self.node.clone(), Arc::clone(&self.history));
+        let node = self.node.clone();
+        let history = Arc::clone(&self.history);
         let api = self.clone();
         let usage = move |stats: &NodeStats| api.usage(stats);
         let sampling = stats::run_sampler(node, self.data_dir.clone(), history, usage);

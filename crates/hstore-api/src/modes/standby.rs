@@ -75,7 +75,8 @@ impl StandbyPort {
     }
 
     fn respond_to_http(&self, uri: &Uri) -> Response<Body> {
-        let (path, problem) = (uri.path(), Problem::from(self.node.refusal()));
+        let path = uri.path();
+        let problem = Problem::from(self.node.refusal());
         if self.caller.access == Access::Plaintext {
             Problem::tls_required().response()
         } else if is_liveness_probe(uri) {

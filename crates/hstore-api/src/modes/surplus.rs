@@ -72,7 +72,8 @@ impl ClientPort {
         let Some(charge) = charge.ok().filter(|_| request.uri().path() == RANGE.path) else {
             return refuse(&request, slot);
         };
-        let (dispatcher, slot) = (self.dispatcher.clone(), Arc::clone(slot));
+        let dispatcher = self.dispatcher.clone();
+        let slot = Arc::clone(slot);
         let (head, body) = request.into_parts();
         let reading = Limited::new(body, HEALTH_READ_BYTES_MAX).collect().boxed();
         PendingResponse::Http(Box::pin(async move {

@@ -238,7 +238,8 @@ pub(crate) fn needs_leader(headers: &HeaderMap) -> bool {
 /// Returns a future that resolves to the error that ends a stream, once this learner has fallen
 /// behind. If the client set `hasleader`, it also does so without a leader, as in etcd.
 pub(crate) fn leader_lost(node: &Node, call: &CallContext) -> BoxFuture<'static, Status> {
-    let (node, needs_leader) = (node.clone(), call.needs_leader);
+    let node = node.clone();
+    let needs_leader = call.needs_leader;
     let lost = async move {
         tokio::select! {
             // The client that asked for this error gets it.

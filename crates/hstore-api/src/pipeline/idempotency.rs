@@ -211,7 +211,8 @@ mod tests {
     #[tokio::test]
     async fn put_with_a_key_runs_once_before_and_after_the_upgrade() {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
-        let (old, new) = (ClusterVersion::INITIAL, ClusterVersion::WRITE_OPTIONS);
+        let old = ClusterVersion::INITIAL;
+        let new = ClusterVersion::WRITE_OPTIONS;
         let put = Command::Put(Put {
             key: "k".into(),
             value: Bytes::new(),
@@ -239,7 +240,8 @@ mod tests {
     #[tokio::test]
     async fn change_that_ran_in_a_session_before_the_upgrade_is_not_repeated() {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
-        let (node, limits) = (&api.node, Limits::default());
+        let node = &api.node;
+        let limits = Limits::default();
         let request = |key: &'static str| ChangeRequest {
             key: "k".into(),
             function: Some(Function::Append("x".into())),

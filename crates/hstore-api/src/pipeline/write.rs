@@ -79,9 +79,11 @@ pub(crate) fn submit(
 
 /// Returns the path for the writes of a lock or an election, which may outlast the call.
 pub(crate) fn claim_writer(node: &Node, call: &CallContext) -> ClaimWriter {
-    let (node, auditor) = (node.clone(), call.auditor.clone());
+    let node = node.clone();
+    let auditor = call.auditor.clone();
     ClaimWriter(Box::new(move |proposal, deadline| {
-        let (node, auditor) = (node.clone(), auditor.clone());
+        let node = node.clone();
+        let auditor = auditor.clone();
         Box::pin(async move { submit(&node, auditor, proposal, deadline).await })
     }))
 }

@@ -212,7 +212,8 @@ implement!(
             let client_ip = remote_ip(&request);
             let (deadline, _) = deadlines(request.metadata().as_ref(), LOGIN_TIMEOUT);
             let caller = &connection(&request)?.caller;
-            let (jwt_key, requires_auth) = (caller.jwt_key.clone(), caller.requires_auth);
+            let jwt_key = caller.jwt_key.clone();
+            let requires_auth = caller.requires_auth;
             let AuthenticateRequest { name, password } = request.into_inner();
             let password = Zeroizing::new(password);
             // Verify against the latest password, and bind the token to that auth revision.

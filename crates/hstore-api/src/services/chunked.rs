@@ -69,7 +69,8 @@ pub(crate) fn respond<M: Message + Default, T: Element>(
     mut message: M,
     split: impl FnOnce(&mut M, &mut M) -> Vec<T>,
 ) -> Result<Response<M>, Status> {
-    let (mut prefix, mut tail) = (prefix(message.encoded_len())?, M::default());
+    let mut prefix = prefix(message.encoded_len())?;
+    let mut tail = M::default();
     let records = split(&mut message, &mut tail).into_iter();
     message.encode_raw(&mut prefix);
     let body = framing::ok_response(Chunks {
@@ -125,7 +126,8 @@ impl<T: Element> Iterator for Chunks<T> {
 
     fn next(&mut self) -> Option<Bytes> {
         let suffix = self.suffix.take()?;
-        let (mut len, mut bytes) = (0, 0);
+        let mut len = 0;
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES
             && let Some(record) = self.records.as_slice().get(len)
         {
@@ -223,7 +225,8 @@ mod tests {
             let mut whole = BytesMut::new();
             framing::encode(&response, &mut whole);
             let chunks = chunks_of(range(response).unwrap()).await;
-            let (mut joined, mut chunk_count) = (BytesMut::new(), 0);
+            let mut joined = BytesMut::new();
+            let mut chunk_count = 0;
             for chunk in chunks {
                 assert!(chunk.len() < 2 * CHUNK_BYTES);
                 joined.extend_from_slice(&chunk);

@@ -140,7 +140,8 @@ implement!(
             &self,
             request: Request<RotateSigningKeyRequest>,
         ) -> RpcResult<RotateSigningKeyResponse> {
-            let (call, node) = (self.authorize(&request).await?, &self.trust.node);
+            let call = self.authorize(&request).await?;
+            let node = &self.trust.node;
             if !node.auth().is_enabled() {
                 let detail = "authentication is not enabled, so there is no signing key";
                 return Err(status::failure(ErrorCode::AuthNotEnabled, detail));

@@ -19,8 +19,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Never completes.
 pub(crate) async fn record_departures(node: Node) {
-    let (mut state, mut document) = (node.leader_state(), node.subscribe_trust());
-    let (mut members, mut authority) = (BTreeSet::new(), None);
+    let mut state = node.leader_state();
+    let mut document = node.subscribe_trust();
+    let mut members = BTreeSet::new();
+    let mut authority = None;
     loop {
         let current = state
             .borrow_and_update()

@@ -47,14 +47,16 @@ impl EtcdClusterService {
     }
 
     fn urls(&self) -> PeerUrls<'_> {
-        let (node, security) = (&self.node, &self.security);
+        let node = &self.node;
+        let security = &self.security;
         PeerUrls { node, security }
     }
 
     /// Returns all members sorted by ID, including unstarted ones.
     fn members(&self) -> Vec<Member> {
         let roster = self.node.roster();
-        let (membership, client_tls) = (&roster.membership, self.security.uses_tls(Port::Client));
+        let membership = &roster.membership;
+        let client_tls = self.security.uses_tls(Port::Client);
         let topology = self.node.topology();
         let peer_urls = |node, address: &str| {
             let scheme = uses_tls(&self.urls().url(address)) == Some(true);

@@ -117,7 +117,8 @@ implement!(
                     let charge = Charge::new(&budget, FAST_CALL_BYTES);
                     async move {
                         let _charge = charge?;
-                        let (call, lease) = (call?, message?.id);
+                        let call = call?;
+                        let lease = message?.id;
                         let renewed = keep_alive(&node, call, lease).await;
                         renewed.map_err(|error| crate::pipeline::audit::name_lease(error, lease))
                     }

@@ -71,7 +71,8 @@ implement!(
             response
                 .problems
                 .extend(self.stats_history.limits.problems());
-            let (auth, call) = (self.node.auth(), CallContext::new(&request, &self.node));
+            let auth = self.node.auth();
+            let call = CallContext::new(&request, &self.node);
             let is_root = call.is_ok_and(|it| auth.check_root(&it.principal).is_ok());
             response
                 .problems
@@ -131,7 +132,8 @@ implement!(
         }
 
         async fn past(&self, request: Request<PastRequest>) -> RpcResult<PastResponse> {
-            let (history, node) = (&self.stats_history, self.node.status().node.0);
+            let history = &self.stats_history;
+            let node = self.node.status().node.0;
             within(&*permit(&request)?, || {
                 if request.metadata().contains_key(DAY_METADATA) {
                     history.day.to_response(node)

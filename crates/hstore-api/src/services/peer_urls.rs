@@ -33,7 +33,8 @@ impl PeerUrls<'_> {
     /// Returns the address to record for `url`. If `is_lasting` is set, the member cannot override
     /// it, provided that the cluster has etcd's peer URLs.
     pub(crate) fn address(self, url: &str, is_lasting: bool) -> Result<String, Status> {
-        let (has_urls, is_other) = (self.security.has_peer_urls(), self.is_other_scheme(url));
+        let has_urls = self.security.has_peer_urls();
+        let is_other = self.is_other_scheme(url);
         if is_other && !has_urls {
             let text = "hstore: the peer URL must have the same scheme as those of the members";
             let detail = format!(

@@ -254,7 +254,8 @@ fn parse(
     request: ChangeSettingsRequest,
     start: &StartSettings,
 ) -> Result<(ChangeSettings, Vec<SetOption>), Status> {
-    let (mut changes, mut options) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut options = Vec::new();
     for change in request.changes {
         match ClusterOption::find(&change.key) {
             Some(option) => options.push(parse_option(option, &change, &options)?),

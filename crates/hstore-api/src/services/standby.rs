@@ -115,7 +115,8 @@ implement!(
             &self,
             request: Request<FollowClusterRequest>,
         ) -> RpcResult<Self::FollowClusterStream> {
-            let (member, cluster) = (*request.get_ref(), self.node.cluster_id());
+            let member = *request.get_ref();
+            let cluster = self.node.cluster_id();
             if !connection(&request)?
                 .caller
                 .may_be(cluster, NodeId(member.node_id))
@@ -171,10 +172,8 @@ impl Follower {
         }
         let auth = self.node.auth();
         let status = self.node.status();
-        let (membership, mut update) = (
-            &status.leader_state.membership,
-            FollowClusterResponse::default(),
-        );
+        let membership = &status.leader_state.membership;
+        let mut update = FollowClusterResponse::default();
         // A removal makes the follower erase its keys, so it must be final.
         if index_or_zero(membership.log_id) <= index_or_zero(status.committed) {
             (update.membership, self.pause) = (encode_membership(membership), HEARTBEAT);

@@ -230,7 +230,8 @@ impl TrustService {
             let (issued, mut credential) =
                 trust.issue_credential(user, ttl).map_err(trust_error)?;
             credential.password = password;
-            let (serial, user) = (credential.id, user.into());
+            let serial = credential.id;
+            let user = user.into();
             propose_credentials(
                 &self.node,
                 &call,
@@ -464,7 +465,8 @@ mod tests {
 
     async fn service() -> TrustService {
         let (context, _lifecycle) = api_context_with(|_config| {}).await;
-        let (node, security) = (context.node, Security::default());
+        let node = context.node;
+        let security = Security::default();
         TrustService {
             node,
             security,

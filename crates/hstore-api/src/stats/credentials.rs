@@ -37,10 +37,8 @@ pub(crate) fn expiring(auth: &Auth) -> Vec<(u64, &str)> {
 pub(crate) fn problem(auth: &Auth, may_list_users: bool) -> Option<String> {
     let users = Some(expiring(auth)).filter(|it| !it.is_empty())?;
     let describe = |(expires_s, name): &(u64, &str)| {
-        let (name, span) = (
-            escape::line(name),
-            phrase::duration(expires_s.abs_diff(now_s()) * 1000),
-        );
+        let name = escape::line(name);
+        let span = phrase::duration(expires_s.abs_diff(now_s()) * 1000);
         if *expires_s < now_s() {
             format!("{name} {span} ago")
         } else {

@@ -74,7 +74,8 @@ impl SecureWorld {
 
     /// Stores `trust` in the log, without putting it into effect.
     pub(crate) async fn replicate_trust(&self) {
-        let (node, deadline) = (&self.world.node, Instant::now() + TEST_TIMEOUT);
+        let node = &self.world.node;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let version = node.subscribe_trust().borrow().version;
         let replaced = node.replace_trust(&Principal::Node, version, self.trust.encode(), deadline);
         replaced.await.unwrap();

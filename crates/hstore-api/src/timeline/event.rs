@@ -95,7 +95,8 @@ pub(super) fn merge(inherited: &[Event], own: &[Event]) -> Vec<Event> {
     let all = inherited.iter().map(|event| (event, false));
     let mut all: Vec<_> = all.chain(own.iter().map(|event| (event, true))).collect();
     all.sort_by_key(|(event, _)| event.at_ms);
-    let (mut merged, mut latest) = (Vec::new(), BTreeMap::new());
+    let mut merged = Vec::new();
+    let mut latest = BTreeMap::new();
     for (event, is_own) in all {
         let mut kind = event.kind();
         if let Some((previous, was_own)) = latest.insert(event.subject(), (event, is_own)) {

@@ -86,7 +86,8 @@ impl Timeline {
         if self.started_ms.load(Relaxed).abs_diff(measured_ms) > 1000 {
             self.started_ms.store(measured_ms, Relaxed);
         }
-        let (events, started_ms) = (self.recorder().events(), self.started_ms.load(Relaxed));
+        let events = self.recorder().events();
+        let started_ms = self.started_ms.load(Relaxed);
         events.iter().map(|it| it.to_json(started_ms)).collect()
     }
 

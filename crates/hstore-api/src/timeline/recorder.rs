@@ -53,7 +53,8 @@ struct Contact {
 impl Recorder {
     /// Records changes of the membership, the leader and the alarms.
     pub(super) fn observe_status(&mut self, status: &NodeStatus) {
-        let (now_ms, state) = (status.uptime.as_millis() as i64, &status.leader_state);
+        let now_ms = status.uptime.as_millis() as i64;
+        let state = &status.leader_state;
         let current = &state.membership;
         if self.since_ms.is_none() {
             // A joining node first replays the memberships of the past.

@@ -108,7 +108,8 @@ fn each_change_is_recorded_once() {
 
 #[test]
 fn restarted_node_inherits_earlier_events_without_duplicates() {
-    let (mut n1, mut n2) = (Observer::new(1), Observer::new(2));
+    let mut n1 = Observer::new(1);
+    let mut n2 = Observer::new(2);
     n1.survey(&[10, 9, 8]);
     n1.survey(&[50, 49, DOWN]);
     let expected = [
@@ -148,7 +149,8 @@ fn joining_node_ignores_replayed_memberships_and_unreadable_notes() {
 
 #[test]
 fn oldest_events_are_dropped_from_the_list_and_the_note() {
-    let (mut n1, mut n2) = (Observer::new(1), Observer::new(2));
+    let mut n1 = Observer::new(1);
+    let mut n2 = Observer::new(2);
     for second in 1..=1000 {
         n1.status.leader_state.term = Term(1_000_000 + second);
         n1.survey(&[second, second]);

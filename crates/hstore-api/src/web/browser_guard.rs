@@ -252,7 +252,8 @@ mod tests {
     #[test]
     fn browser_get_requires_fetch_metadata() {
         let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
-        let (host, origin) = (("host", "10.0.0.5"), ("origin", "http://10.0.0.5"));
+        let host = ("host", "10.0.0.5");
+        let origin = ("origin", "http://10.0.0.5");
         for (method, headers, allowed) in [
             (Method::GET, vec![browser], false),
             (Method::GET, vec![browser, ("sec-fetch-site", "none")], true),

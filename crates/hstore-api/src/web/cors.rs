@@ -64,7 +64,8 @@ impl Cors {
             }
         };
         let response = response.map(|mut response| {
-            let (headers, text) = (response.headers_mut(), HeaderValue::from_static);
+            let headers = response.headers_mut();
+            let text = HeaderValue::from_static;
             headers.append(header::VARY, text("origin"));
             // A forwarded response has the policy of another member.
             headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);

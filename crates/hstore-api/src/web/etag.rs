@@ -160,7 +160,8 @@ fn parse_tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Pr
         _ => {}
     }
     let invalid = || Problem::invalid(format!("{name} must be * or quoted tags, such as \"7\""));
-    let (mut revisions, mut is_empty) = (Vec::new(), true);
+    let mut revisions = Vec::new();
+    let mut is_empty = true;
     for line in lines {
         let line = String::from_utf8_lossy(line.as_bytes());
         let mut rest = line.trim_start_matches(SEPARATORS);

@@ -233,7 +233,8 @@ impl ClientPort {
     }
 
     fn handle_http(&self, mut request: Request<RequestBody>, resolve: Resolver) -> PendingResponse {
-        let (web, dispatcher) = (Arc::clone(&self.web), self.dispatcher.for_http());
+        let web = Arc::clone(&self.web);
+        let dispatcher = self.dispatcher.for_http();
         request.extensions_mut().insert(dispatcher.caller().clone());
         let is_http2 = request.version() == Version::HTTP_2;
         let bytes = CALL_BYTES + request.uri().path().len() + header_bytes(request.headers());
@@ -322,7 +323,8 @@ impl WebState {
     /// Like `resolve`, for the monitoring routes only. They reveal no keys and change nothing, so
     /// any host name is accepted.
     fn resolve_monitoring(&self, request: &Request<RequestBody>) -> Result<Resolution, Problem> {
-        let (path, first) = (request.uri().path(), first_segment(request));
+        let path = request.uri().path();
+        let first = first_segment(request);
         if first != "metrics" && !ANY_HOST.contains(&first) {
             let message = format!("path {path} is not served on the metrics port");
             return Err(Problem::new(ErrorCode::NoSuchPath, message));
@@ -372,13 +374,15 @@ impl WebState {
         params: Option<PathParams>,
         request: Request<RequestBody>,
     ) -> Response<Body> {
-        let (options, query) = (dispatcher.options(), request.uri().query());
+        let options = dispatcher.options();
+        let query = request.uri().query();
         match route.endpoint {
             Endpoint::Gateway(index) => self.gateway.handle(dispatcher, index, request).await,
             Endpoint::Health => health::health(&self.node, options, query).await,
             Endpoint::Checks(checks) => health::checks(&self.node, options, checks, query).await,
             Endpoint::Metrics => {
-                let (limits, takeover) = (&self.hub.stats.limits, self.hub.lifecycle.takeover());
+                let limits = &self.hub.stats.limits;
+                let takeover = self.hub.lifecycle.takeover();
                 metrics::metrics(&self.node, limits, options, takeover)
             }
             Endpoint::OpenApi => match Params::parse(route.params, params, query)
@@ -428,7 +432,8 @@ impl WebState {
             headers,
             peer,
         };
-        let (node, hub) = (self.node.clone(), Arc::clone(&self.hub));
+        let node = self.node.clone();
+        let hub = Arc::clone(&self.hub);
         let ctx = RequestContext::new(node, hub, params, head.headers, service, body);
         Ok(held.attach(handler(ctx).await?, &self.node))
     }

@@ -34,7 +34,8 @@ pub(super) fn to_https<B>(
     if authority.as_str().contains('@') {
         return None;
     }
-    let (host, port) = (authority.host(), authority.port_u16().unwrap_or(80));
+    let host = authority.host();
+    let port = authority.port_u16().unwrap_or(80);
     let target = format!("https://{host}:{port}{}", request.uri().path_and_query()?);
     // Browsers remember a permanent redirect, but a later node on this port may not use TLS.
     let mut response = empty_response(StatusCode::TEMPORARY_REDIRECT);

@@ -103,11 +103,15 @@ impl Auditor<'_> {
         start: LogIndex,
         is_marked: bool,
     ) -> Result<(), ArchiveError> {
-        let (overlapping, last) = (catalog.overlapping(start), catalog.last_segment());
-        let (is_first, mut compared) = (!self.report.get().is_audited, 0);
+        let overlapping = catalog.overlapping(start);
+        let last = catalog.last_segment();
+        let is_first = !self.report.get().is_audited;
+        let mut compared = 0;
         for (age, &segment) in catalog.segments().iter().rev().enumerate() {
-            let (index, name) = (segment.name.last.index, ObjectName::Segment(segment.name));
-            let (is_needed, is_newest) = (index >= start, is_first && age < NEWEST_COMPARED);
+            let index = segment.name.last.index;
+            let name = ObjectName::Segment(segment.name);
+            let is_needed = index >= start;
+            let is_newest = is_first && age < NEWEST_COMPARED;
             if !(is_needed || is_newest) || self.is_known(index, name, segment.bytes) {
                 continue;
             }
@@ -158,7 +162,8 @@ impl Auditor<'_> {
         let Ok(archived) = format::decode_chained(&name, bytes) else {
             return Ok(Comparison::Damaged);
         };
-        let (mut local, mut last) = (Vec::new().into_iter(), None);
+        let mut local = Vec::new().into_iter();
+        let mut last = None;
         for entry in &archived.entries {
             if local.len() == 0 {
                 let chunk = self.node.read_committed(entry.id.index).await?;
@@ -177,7 +182,8 @@ impl Auditor<'_> {
             if own.entry.id != entry.id || !is_equal {
                 return Err(self.diverged().await);
             }
-            let (us, is_exact) = (entry.time_us, entry.is_time_exact);
+            let us = entry.time_us;
+            let is_exact = entry.is_time_exact;
             last = Some(EntryTime { us, is_exact });
         }
         // With equal entries, another hash means that the writer's state was damaged.

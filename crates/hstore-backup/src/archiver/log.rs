@@ -144,7 +144,9 @@ impl<'a> LogArchiver<'a> {
     }
 
     fn auditor(&self) -> Auditor<'a> {
-        let (node, sink, report) = (self.node, self.sink, self.report);
+        let node = self.node;
+        let sink = self.sink;
+        let report = self.report;
         Auditor { node, sink, report }
     }
 
@@ -185,7 +187,8 @@ impl<'a> LogArchiver<'a> {
             if cursor.next > goal {
                 cursor.revision = status.store.revision;
             }
-            let (cluster, Segment { mut entries, links }) = (self.node.cluster_id(), segment);
+            let cluster = self.node.cluster_id();
+            let Segment { mut entries, links } = segment;
             let Some((name, mut bytes)) =
                 format::encode_chained(cluster, cursor.revision, &entries, &links)
             else {
@@ -201,7 +204,8 @@ impl<'a> LogArchiver<'a> {
                 bytes = EncryptedSegment { outline, file }.encode(&name);
             }
             drop(entries);
-            let (object, len) = (ObjectName::Segment(name), bytes.len() as u64);
+            let object = ObjectName::Segment(name);
+            let len = bytes.len() as u64;
             self.report.add_known(name.last.index, object, len);
             self.sink.put(object, bytes).await?;
             if !cursor.is_contiguous {
@@ -229,7 +233,9 @@ impl<'a> LogArchiver<'a> {
         cursor: &mut Cursor,
         goal: LogIndex,
     ) -> Result<Option<(Segment, Vec<Stamp>)>, ArchiveError> {
-        let (mut entries, mut stamps, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut stamps = Vec::new();
+        let mut bytes = 0;
         let link = |index: Option<u64>, is_verbatim| Link {
             state_hash: index.and_then(|index| self.node.state_hash_at(LogIndex(index))),
             is_verbatim,
@@ -246,7 +252,8 @@ impl<'a> LogArchiver<'a> {
                 let time = entry_time(self.node, &committed, cursor.time);
                 cursor.time = Some(time);
                 stamps.push(stamp(&committed));
-                let (id, payload) = (committed.entry.id, committed.entry.payload);
+                let id = committed.entry.id;
+                let payload = committed.entry.payload;
                 links.push(link(Some(id.index.0), !committed.is_redacted));
                 bytes += size_of::<Entry>() + payload.len();
                 cursor.next = LogIndex(id.index.0 + 1);
@@ -269,7 +276,8 @@ impl<'a> LogArchiver<'a> {
         // After this, the node has applied every entry that a former leader had archived.
         self.node.caught_up(read_deadline()).await?;
         if let Some(segment) = self.last_segment().await? {
-            let (name, comparison) = (segment.name, self.auditor().compare(segment).await?);
+            let name = segment.name;
+            let comparison = self.auditor().compare(segment).await?;
             let next = Cursor::restart(LogIndex(name.last.index.0 + 1));
             self.advance_to(name);
             let Comparison::Equal(time) = comparison else {
@@ -284,7 +292,8 @@ impl<'a> LogArchiver<'a> {
             });
         }
         // Overlap with the former leader's segments, which may be in a directory on its own host.
-        let (former, applied) = (self.report.get().archived, applied_index(self.node));
+        let former = self.report.get().archived;
+        let applied = applied_index(self.node);
         let is_known = former > LogIndex(0) && former < applied;
         Ok(Cursor::restart(if is_known { former } else { applied }))
     }

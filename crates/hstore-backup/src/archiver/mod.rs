@@ -95,7 +95,8 @@ fn spawn(
     Report::reset(node, location, None);
     let sink = Sink::new(location, node.cluster_id(), data);
     let (running, finished) = oneshot::channel();
-    let (worker_node, stop) = (node.clone(), stop.clone());
+    let worker_node = node.clone();
+    let stop = stop.clone();
     let work = move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -40,7 +40,8 @@ pub(super) async fn monitor(node: &Node, sink: &Sink, report: &Report) {
 /// Writes the list of ancestors if it has changed, and returns them with their current heads.
 async fn update(node: &Node, sink: &Sink) -> Result<Vec<Ancestor>, ArchiveError> {
     let topology = node.topology();
-    let (mut ancestors, mut current) = (lineage::ancestors(&node.options(), &topology), Vec::new());
+    let mut ancestors = lineage::ancestors(&node.options(), &topology);
+    let mut current = Vec::new();
     if ancestors.is_empty() {
         return Ok(current);
     }

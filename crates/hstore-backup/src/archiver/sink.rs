@@ -141,7 +141,8 @@ impl Sink {
     async fn writable(&self, name: ObjectName, bytes: u64) -> Result<Target, ArchiveError> {
         let target = self.target().await?;
         if let Some(directory) = target.directory() {
-            let (own, data) = (directory.join(self.cluster.to_string()), self.data.clone());
+            let own = directory.join(self.cluster.to_string());
+            let data = self.data.clone();
             let prepared = tokio::task::spawn_blocking(move || prepare(&own, &data, bytes));
             let prepared = async { prepared.await? };
             self.limit("write", Some(name), 0, prepared).await?;
@@ -150,7 +151,8 @@ impl Sink {
     }
 
     pub(super) async fn put(&self, name: ObjectName, bytes: Bytes) -> Result<(), ArchiveError> {
-        let (path, len) = (path(name), bytes.len() as u64);
+        let path = path(name);
+        let len = bytes.len() as u64;
         let target = self.writable(name, len).await?;
         let put = self.upload(&target, &path, bytes);
         self.limit("write", Some(name), len, put).await
@@ -186,7 +188,8 @@ impl Sink {
         name: ObjectName,
         bytes: u64,
     ) -> Result<Box<dyn MultipartUpload>, ArchiveError> {
-        let (path, target) = (path(name), self.writable(name, bytes).await?);
+        let path = path(name);
+        let target = self.writable(name, bytes).await?;
         if let Some(directory) = target.directory() {
             let file = directory.join(path.as_ref());
             // This comes first: by a wrong clock, the new upload would look abandoned too.
@@ -287,8 +290,10 @@ impl Sink {
 
     /// Reads the start and the end of a snapshot of `bytes` by their ranges, as a restore does.
     pub(super) async fn read_back(&self, name: ObjectName, bytes: u64) -> Result<(), ArchiveError> {
-        let (target, path) = (self.target().await?, path(name));
-        let (store, len) = (target.store(), MARKER_BYTES_MAX.min(bytes / 2));
+        let target = self.target().await?;
+        let path = path(name);
+        let store = target.store();
+        let len = MARKER_BYTES_MAX.min(bytes / 2);
         let get = async |range| {
             store
                 .get_range(&path, range)

@@ -216,12 +216,15 @@ impl Maintenance<'_> {
 
     /// Lists and audits the archive, and publishes whether it is restorable.
     async fn refresh(&mut self) -> Result<Catalog, ArchiveError> {
-        let (node, sink, report) = (self.node, self.sink, self.report);
+        let node = self.node;
+        let sink = self.sink;
+        let report = self.report;
         self.list_at = Instant::now();
         report.update(|progress| progress.is_stale = false);
         let archived = report.get().archived;
         let catalog = Auditor { node, sink, report }.audit().await?;
-        let (ranges, newest) = (catalog.ranges(), catalog.snapshots().last());
+        let ranges = catalog.ranges();
+        let newest = catalog.snapshots().last();
         let newest = newest.map(|it| it.name.point.index);
         let is_reached = ranges.last().is_some_and(|it| it.last.index >= archived);
         if !is_reached && report.get().is_restorable {
@@ -232,7 +235,8 @@ impl Maintenance<'_> {
             progress.is_restorable = is_reached;
             progress.log_bytes = after_newest.map(|it| it.bytes).sum();
             progress.gap = ranges.last_chunk().map(|[before, after]| {
-                let (from, to) = (before.last.revision, after.first.revision);
+                let from = before.last.revision;
+                let to = after.first.revision;
                 format!("the changes between revisions {from} and {to} are missing")
             });
         });
@@ -320,7 +324,9 @@ impl Maintenance<'_> {
         let bytes = backup.remaining_bytes();
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX);
         let deadline = || Instant::now() + BACKUP_TIMEOUT;
-        let (mut pending, mut sent, mut is_complete) = (BytesMut::new(), 0, false);
+        let mut pending = BytesMut::new();
+        let mut sent = 0;
+        let mut is_complete = false;
         while !is_complete {
             let chunk = backup.next(READ_BYTES, deadline()).await?;
             is_complete = chunk.is_none();

@@ -26,7 +26,8 @@ pub(super) async fn follow(node: &Node, sink: &Sink) {
 
 async fn copy_status(node: &Node, sink: &Sink, warning: &RefCell<Option<String>>) {
     loop {
-        let (warning, deadline) = (warning.borrow().clone(), Instant::now() + INTERVAL);
+        let warning = warning.borrow().clone();
+        let deadline = Instant::now() + INTERVAL;
         let status = node
             .fetch_archive_status(warning.as_deref(), deadline)
             .await;

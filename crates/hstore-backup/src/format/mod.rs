@@ -112,7 +112,8 @@ pub(crate) fn encode_chained(
     entries: &[Entry],
     links: &[Link],
 ) -> Option<(SegmentName, Bytes)> {
-    let (first, last) = (entries.first()?, entries.last()?);
+    let first = entries.first()?;
+    let last = entries.last()?;
     let name = SegmentName {
         cluster,
         first: first.id.index,
@@ -208,7 +209,8 @@ impl EncryptedSegment {
 }
 
 fn read_link(body: &mut Bytes) -> Option<Link> {
-    let (flags, hash) = (body.try_get_u8().ok()?, body.try_get_u64_le().ok()?);
+    let flags = body.try_get_u8().ok()?;
+    let hash = body.try_get_u64_le().ok()?;
     Some(Link {
         state_hash: (flags & 1 != 0).then_some(hash),
         is_verbatim: flags & 2 != 0,

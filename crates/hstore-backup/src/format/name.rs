@@ -61,7 +61,8 @@ impl ObjectName {
             }
             Some((_directory, file)) => {
                 let (first, last) = file.strip_suffix(".log")?.split_once('-')?;
-                let (first, last) = (parse_index(first)?, parse_point(last)?);
+                let first = parse_index(first)?;
+                let last = parse_point(last)?;
                 if first > last.index {
                     return None;
                 }
@@ -113,7 +114,9 @@ fn parse_point(text: &str) -> Option<Point> {
 }
 
 fn write_point(f: &mut fmt::Formatter<'_>, point: Point, extension: &str) -> fmt::Result {
-    let (index, revision, time_us) = (point.index.0, point.revision, point.time_us);
+    let index = point.index.0;
+    let revision = point.revision;
+    let time_us = point.time_us;
     write!(f, "{index:020}-r{revision}-t{time_us}.{extension}")
 }
 

@@ -55,7 +55,8 @@ fn version_1_encoding_is_stable() {
 #[test]
 fn version_2_encoding_is_stable() {
     let (name, plain) = segment();
-    let (outline, file) = (Bytes::from_static(b"ab"), Bytes::from_static(b"c"));
+    let outline = Bytes::from_static(b"ab");
+    let file = Bytes::from_static(b"c");
     let bytes = EncryptedSegment { outline, file }.encode(&name);
     let fixed = "02c100000000000000080000000000000005000000000000000801000000000000";
     let golden = ["68737472736567", fixed, "0200000000000000616263"].concat();
@@ -78,7 +79,8 @@ fn version_4_encoding_is_stable() {
     };
     let links = [(Some(0xa1), false), (None, true), (Some(0xa3), true)].map(link);
     let encode = |links| encode_chained(CLUSTER, Revision(5), &entries(), links).unwrap();
-    let ((name, bytes), (_name, plain)) = (encode(&links), segment());
+    let (name, bytes) = encode(&links);
+    let (_name, plain) = segment();
     let golden = [
         "6873747273656704",
         &hex(&plain[8..plain.len() - 4]),
@@ -97,7 +99,8 @@ fn only_canonical_names_are_parsed() {
     let (name, _bytes) = segment();
     let log = "00000000000000c1/log/00000000000000000007-00000000000000000008-r5-t264.log";
     let snapshot = "00000000000000c1/snapshots/00000000000000000008-r5-t264.snap";
-    let (cluster, point) = (CLUSTER, name.last);
+    let cluster = CLUSTER;
+    let point = name.last;
     for (text, name) in [
         (log, ObjectName::Segment(name)),
         (
@@ -135,7 +138,8 @@ fn every_flipped_bit_and_truncation_is_detected() {
 #[test]
 fn intact_segment_is_rejected_under_another_name_or_version() {
     let (name, bytes) = segment();
-    let (cluster, first) = (ClusterId(9), LogIndex(6));
+    let cluster = ClusterId(9);
+    let first = LogIndex(6);
     let foreign = decode_segment(&SegmentName { cluster, ..name }, bytes.clone());
     assert_eq!(foreign, Err(FormatError::OtherCluster(CLUSTER)));
     let renamed = decode_segment(&SegmentName { first, ..name }, bytes.clone());

@@ -39,18 +39,21 @@ impl<'a> Chain<'a> {
         entry: &Entry,
         until: Option<Revision>,
     ) -> Result<ControlFlow<()>, CommandError> {
-        let (id, payload) = (entry.id, entry.payload.clone());
+        let id = entry.id;
+        let payload = entry.payload.clone();
         if id.index < self.replay.next_index() {
             return Ok(ControlFlow::Continue(()));
         }
-        let (archive, revision) = (self.archive, self.replay.store().revision());
+        let archive = self.archive;
+        let revision = self.replay.store().revision();
         let previous = segment.link(LogIndex(id.index.0.saturating_sub(1)));
         if !self.matches(previous.state_hash) {
             // The requested state is complete without the other history.
             if until == Some(revision) {
                 return Ok(ControlFlow::Break(()));
             }
-            let (object, index) = (archive.describe(name), id.index);
+            let object = archive.describe(name);
+            let index = id.index;
             let error = command_error!(
                 DataCorrupt,
                 "{object} continues a different history at log entry {index}"
@@ -64,7 +67,8 @@ impl<'a> Chain<'a> {
         if flow.is_break() {
             return Ok(flow);
         }
-        let (link, reached) = (segment.link(id.index), self.replay.store().revision());
+        let link = segment.link(id.index);
+        let reached = self.replay.store().revision();
         self.is_comparable &= link.is_verbatim;
         let result = if !self.matches(link.state_hash) {
             format!(

@@ -30,10 +30,8 @@ pub(super) async fn find(
     let mut seen = BTreeMap::new();
     let mut segments = std::pin::pin!(archive.read_segments(catalog.overlapping(from).into_iter()));
     while let Some((object, segment)) = segments.next().await {
-        let (name, end) = (
-            object.name,
-            first.as_ref().map_or(LogIndex(u64::MAX), |it| it.index),
-        );
+        let name = object.name;
+        let end = first.as_ref().map_or(LogIndex(u64::MAX), |it| it.index);
         if name.first >= end {
             break;
         }
@@ -46,7 +44,8 @@ pub(super) async fn find(
         seen = seen.split_off(&name.first);
         for entry in entries.into_iter().take_while(|it| it.id.index < end) {
             // Only one of two leaders may have removed the signing keys.
-            let (index, sum) = (entry.id.index, crc32c(&entry.payload));
+            let index = entry.id.index;
+            let sum = crc32c(&entry.payload);
             let sums = [sum, crc32c(&without_signing_keys(entry.payload))];
             let (id, known, other) = *seen.entry(index).or_insert((entry.id, sums, name));
             if id != entry.id || !sums.iter().any(|sum| known.contains(sum)) {

@@ -130,7 +130,8 @@ fn revision_at(store: &Store, time_us: u64) -> Result<Revision, CommandError> {
 }
 
 fn not_in_history(store: &Store, point: RestorePoint) -> CommandError {
-    let (first, last) = (store.compacted().max(Revision::EMPTY), store.revision());
+    let first = store.compacted().max(Revision::EMPTY);
+    let last = store.revision();
     let written_ms = store.time_of(last).ok().filter(|ms| *ms > 0);
     let written = written_ms.map_or_else(String::new, |ms| {
         format!(

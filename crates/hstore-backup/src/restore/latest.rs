@@ -65,7 +65,8 @@ async fn may_have_changed(
     let mut segments = std::pin::pin!(archive.read_segments(log.copied()));
     while let Some((_object, segment)) = segments.next().await {
         for entry in &segment?.entries {
-            let (id, payload) = (entry.id, entry.payload.clone());
+            let id = entry.id;
+            let payload = entry.payload.clone();
             let commands = Replay::commands(&LogEntry { id, payload });
             if commands
                 .iter()

@@ -209,10 +209,8 @@ mod tests {
     /// its index, and its time is ten times that.
     fn catalogs(objects: &[(u64, Option<u64>, u64)]) -> Vec<Catalog> {
         let name = |&(cluster, first, index): &(u64, Option<u64>, u64)| {
-            let (cluster, point) = (
-                ClusterId(cluster),
-                format!("{index:020}-r{index}-t{index}0"),
-            );
+            let cluster = ClusterId(cluster);
+            let point = format!("{index:020}-r{index}-t{index}0");
             let text = match first {
                 Some(first) => format!("{cluster}/log/{first:020}-{point}.log"),
                 None => format!("{cluster}/snapshots/{point}.snap"),

@@ -108,7 +108,8 @@ async fn replay_log(
     };
     let needed = log().take_while(|it| until.is_none_or(|until| it.name.last.revision <= until));
     let bytes = log().take(needed.count() + 1).map(|it| it.bytes).sum();
-    let (progress, mut written_us) = (Progress::new("replaying the log", bytes), None);
+    let progress = Progress::new("replaying the log", bytes);
+    let mut written_us = None;
     let mut segments = std::pin::pin!(archive.read_segments(log().copied()));
     'log: while let Some((object, segment)) = segments.next().await {
         let segment = segment.map_err(|error| with_remedy(error, MOVE_HINT))?;
@@ -152,7 +153,8 @@ fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CommandErr
     let ends = plan.catalog.segments().iter().map(|it| it.name.last);
     let ends = ends.chain(plan.catalog.snapshots().iter().map(|it| it.name.point));
     let end = ends.filter(|it| it.index >= last).min();
-    let (point, last) = (plan.point, end.map_or(first, |it| it.revision.max(first)));
+    let point = plan.point;
+    let last = end.map_or(first, |it| it.revision.max(first));
     command_error!(
         InvalidArgument,
         "cannot tell the state at {point}, because the clocks have stepped or disagreed, or the \

@@ -56,7 +56,8 @@ impl Archive {
     }
 
     async fn delete(&self, name: String) -> Result<(), CommandError> {
-        let (target, path) = (self.target(), Path::from(name.as_str()));
+        let target = self.target();
+        let path = Path::from(name.as_str());
         let mut result = target.store().delete(&path).await;
         if let (Err(_), Some(fallback)) = (&result, target.fallback()) {
             result = fallback.delete(&path).await;
@@ -64,7 +65,8 @@ impl Archive {
         match result {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => {
-                let (object, reason) = (self.describe(name), printable(&error.to_string()));
+                let object = self.describe(name);
+                let reason = printable(&error.to_string());
                 Err(
                     command_error!(FileUnusable, "cannot delete {object}: {reason}")
                         .hint("run the command again with permission to delete there"),

@@ -244,7 +244,8 @@ impl Archive {
         name: impl fmt::Display,
         range: std::ops::Range<u64>,
     ) -> Result<Bytes, CommandError> {
-        let (store, path) = (Arc::clone(self.target.store()), object_path(&name));
+        let store = Arc::clone(self.target.store());
+        let path = object_path(&name);
         let task = tokio::spawn(async move { store.get_range(&path, range).await });
         let bytes = AbortOnDropHandle::new(task).await;
         let bytes = bytes.expect("a read neither panics nor is aborted");

@@ -81,7 +81,8 @@ impl<'a> Rehearsal<'a> {
         while let [(snapshot, summary), rest @ ..] = self.snapshots
             && snapshot.name.point.index < chain.replay.next_index()
         {
-            let (store, header) = (chain.replay.store(), &summary.header);
+            let store = chain.replay.store();
+            let header = &summary.header;
             let stats = store.stats();
             let found = (
                 stats.applied,

@@ -141,7 +141,8 @@ impl Restorer<'_> {
         machine: Machine,
         source: &Source<'_>,
     ) -> Result<Restored, CommandError> {
-        let (from, stats) = (machine.revision(), replay.store().stats());
+        let from = machine.revision();
+        let stats = replay.store().stats();
         let stamp_ms = replay.store().time_of(from).ok().filter(|ms| *ms > 0);
         let mut ancestors = lineage::ancestors(machine.options(), machine.topology());
         lineage::add_heads(&mut ancestors, source.ancestors);

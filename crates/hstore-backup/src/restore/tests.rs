@@ -240,7 +240,9 @@ async fn latest_state_is_that_of_a_successor_unless_the_original_has_run_since()
         for begins_us in [5, 5000] {
             let root = TempDir::new().unwrap();
             write_snapshot(root.path(), 1);
-            let (cluster, index, revision) = (CLUSTER, LogIndex(1), Revision(1));
+            let cluster = CLUSTER;
+            let index = LogIndex(1);
+            let revision = Revision(1);
             let point = Point {
                 index,
                 revision,

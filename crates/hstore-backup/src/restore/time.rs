@@ -93,7 +93,8 @@ pub(super) async fn locate(
         end = end.max(it.name.last.index);
         is_useful
     });
-    let (mut read, mut wanted) = (BTreeMap::new(), around(&segments, time_us));
+    let mut read = BTreeMap::new();
+    let mut wanted = around(&segments, time_us);
     let (marks, first, last) = loop {
         read_near_steps(archive, &segments, wanted, &mut read).await?;
         let marks = merge(catalog, &segments, read.clone());
@@ -226,9 +227,10 @@ fn merge(
         marks.extend(entries.into_iter().map(|it| (it.index, it)));
     }
     for Object { name, .. } in catalog.snapshots() {
-        let (index, holds) = (name.point.index, |it: &&Object<SegmentName>| {
+        let index = name.point.index;
+        let holds = |it: &&Object<SegmentName>| {
             (it.name.first..=it.name.last.index).contains(&name.point.index)
-        });
+        };
         if !segments.iter().any(|it| holds(&it)) {
             marks.insert(index, Mark::of_name(index, name.point.time_us, false));
         }
@@ -240,7 +242,8 @@ fn merge(
 fn select(marks: &[Mark], time_us: u64) -> Candidates {
     // These milliseconds begin at the fraction of `time_us`, so that comparing them is exact.
     let to_ms = |us: u64| us.saturating_add(1999 - time_us % 1000) / 1000;
-    let (mut history, mut previous) = (ClockHistory::default(), None::<Term>);
+    let mut history = ClockHistory::default();
+    let mut previous = None::<Term>;
     for (position, mark) in (0..).zip(marks) {
         let Some(batch) = mark.batch.filter(|_| mark.is_exact) else {
             continue;

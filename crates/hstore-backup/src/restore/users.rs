@@ -115,7 +115,8 @@ fn describe(permission: &Permission) -> String {
         Access::Write => "write",
         Access::ReadWrite => "read and write",
     };
-    let (keys, start) = (&permission.keys, permission.keys.start());
+    let keys = &permission.keys;
+    let start = permission.keys.start();
     let first = start.escape_ascii();
     match keys {
         _ if *keys == KeyRange::all() => format!("{access} access to all keys"),

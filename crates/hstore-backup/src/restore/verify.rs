@@ -61,7 +61,9 @@ async fn verify_snapshots(
     catalog: &Catalog,
     progress: &Progress,
 ) -> (Vec<IntactSnapshot>, Vec<Failure>) {
-    let (mut intact, mut failures, scratch) = (Vec::new(), Vec::new(), std::env::temp_dir());
+    let mut intact = Vec::new();
+    let mut failures = Vec::new();
+    let scratch = std::env::temp_dir();
     for snapshot in catalog.snapshots() {
         let file = archive.open_snapshot(*snapshot, &scratch).await;
         let summary = file.and_then(|file| {
@@ -86,7 +88,8 @@ async fn verify_log(
     snapshots: &[IntactSnapshot],
     progress: &Progress,
 ) -> Vec<Failure> {
-    let (mut failures, mut rehearsal) = (Vec::new(), Rehearsal::new(archive, snapshots));
+    let mut failures = Vec::new();
+    let mut rehearsal = Rehearsal::new(archive, snapshots);
     let mut segments = std::pin::pin!(archive.read_segments(catalog.segments().iter().copied()));
     while let Some((object, segment)) = segments.next().await {
         progress.add(object.bytes);

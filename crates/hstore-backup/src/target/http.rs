@@ -106,7 +106,8 @@ impl Pool {
         idle: Option<Connection>,
         mut request: HttpRequest,
     ) -> Result<HttpResponse, HttpError> {
-        let (uri, limit) = (request.uri().clone(), response_timeout(&request));
+        let uri = request.uri().clone();
+        let limit = response_timeout(&request);
         let mut connection = if let Some(connection) = idle {
             connection
         } else {
@@ -224,7 +225,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_completion_of_an_upload_may_take_minutes() {
         for (query, is_awaited) in [("uploadId=1", true), ("uploads=", false)] {
-            let (pool, (client, mut server)) = (Pool::default(), tokio::io::duplex(4096));
+            let pool = Pool::default();
+            let (client, mut server) = tokio::io::duplex(4096);
             let mut connection = start(client).await.unwrap();
             connection.sender.ready().await.unwrap();
             pool.release(connection);

@@ -46,7 +46,8 @@ pub enum TargetError {
 
 impl TargetError {
     fn unusable(name: impl fmt::Display, reason: impl fmt::Display) -> TargetError {
-        let (name, reason) = (name.to_string(), reason.to_string());
+        let name = name.to_string();
+        let reason = reason.to_string();
         TargetError::Unusable { name, reason }
     }
 }

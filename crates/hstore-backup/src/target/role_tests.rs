@@ -15,7 +15,8 @@ const XML: &str = "<R><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId
 
 async fn serve(listener: TcpListener, requests: Arc<Mutex<String>>) {
     while let Ok((stream, _peer)) = listener.accept().await {
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).await.unwrap() > 2 {}
         requests.lock().unwrap().push_str(&head);
         let (status, body) = match head.split([' ', '?']).nth(1).unwrap() {
@@ -32,10 +33,8 @@ async fn serve(listener: TcpListener, requests: Arc<Mutex<String>>) {
 
 /// Writes an object with the given variables, and returns the requests or the error.
 async fn write_with(variables: &str) -> Result<String, String> {
-    let (listener, requests) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        Arc::default(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let requests = Arc::default();
     let token = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&token, "secret-token").unwrap();
     let all = format!("{variables} ENDPOINT_URL=$url ENDPOINT_URL_STS=$url/sts EC2_METADATA_SERVICE_ENDPOINT=$url/")

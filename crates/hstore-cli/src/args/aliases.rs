@@ -86,7 +86,9 @@ struct Line {
 
 impl Line {
     fn split(grammar: &Command, words: &[OsString]) -> Option<Line> {
-        let (mut line, mut command, mut is_known) = (Line::default(), grammar, true);
+        let mut line = Line::default();
+        let mut command = grammar;
+        let mut is_known = true;
         let mut words = words.iter().peekable();
         while let Some(word) = words.next() {
             if word == "--" {
@@ -96,7 +98,8 @@ impl Line {
             } else if is_flag(word) {
                 let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=');
                 let mut part = || parts.next().map(|part| OsStr::from_bytes(part).to_owned());
-                let (mut name, mut value) = (part()?, part());
+                let mut name = part()?;
+                let mut value = part();
                 let option = find_option(command, &name);
                 let is_foreign = VALUE_FLAGS.iter().any(|flag| name == *flag);
                 let takes_value = option.is_some_and(|option| option.get_action().takes_values());

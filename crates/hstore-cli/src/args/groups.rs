@@ -30,10 +30,8 @@ const GROUPS: [(&str, &str); 9] = [
 ];
 
 pub(super) fn with_groups(grammar: Command) -> Command {
-    let (header, literal) = (
-        grammar.get_styles().get_header(),
-        grammar.get_styles().get_literal(),
-    );
+    let header = grammar.get_styles().get_header();
+    let literal = grammar.get_styles().get_literal();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         let _infallible = writeln!(text, "\n{header}{heading}:{header:#}");
@@ -41,7 +39,8 @@ pub(super) fn with_groups(grammar: Command) -> Command {
             .split(' ')
             .filter_map(|name| grammar.find_subcommand(name))
         {
-            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().unwrap_or_default();
             let aliases = match command.get_visible_aliases().collect::<Vec<_>>().join(", ") {
                 aliases if aliases.is_empty() => aliases,
                 aliases => format!(" [aliases: {aliases}]"),

@@ -22,7 +22,8 @@ pub(super) fn check(
     parse: &dyn Fn(&[String]) -> Result<(), clap::Error>,
 ) -> usize {
     root.build();
-    let (mut accepted, mut count) = (Vec::new(), 0);
+    let mut accepted = Vec::new();
+    let mut count = 0;
     let mut pending = vec![(&root, Vec::new())];
     while let Some((command, path)) = pending.pop() {
         for inner in command

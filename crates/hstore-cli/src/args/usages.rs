@@ -132,14 +132,16 @@ fn parse<T: FromArgMatches>(
 
 /// Returns an error message listing the subcommands that may follow `words`.
 pub(crate) fn missing_subcommand(grammar: &Command, words: &[OsString]) -> String {
-    let (mut command, mut path) = (grammar, Vec::new());
+    let mut command = grammar;
+    let mut path = Vec::new();
     for word in words {
         if let Some(inner) = command.find_subcommand(word.to_ascii_lowercase()) {
             path.push(inner.get_name());
             command = inner;
         }
     }
-    let (path, names) = (path.join(" "), subcommand_names(command).join(", "));
+    let path = path.join(" ");
+    let names = subcommand_names(command).join(", ");
     format!("`{path}` requires a subcommand: {names}")
 }
 

@@ -53,7 +53,8 @@ pub(super) fn json(view: View, data: &ChangeData) -> Value {
         ChangeData::Done => json!({"ok": true}),
         ChangeData::Functions(functions) => {
             let functions = functions.iter().map(|function| {
-                let (name, bytes) = (&function.name, function.module_bytes);
+                let name = &function.name;
+                let bytes = function.module_bytes;
                 json!({"name": name, "bytes": bytes, "sha256": digest(function)})
             });
             json!({"functions": functions.collect::<Value>()})

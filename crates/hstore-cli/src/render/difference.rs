@@ -18,7 +18,8 @@ const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn planned(out: &mut dyn Write, view: View, difference: &Difference) -> io::Result<()> {
     let out = &mut Escaping::new(out, view);
-    let (action, key) = (difference.action().name(), &difference.key);
+    let action = difference.action().name();
+    let key = &difference.key;
     let reason = difference.skip.map(Skip::reason);
     match view.format {
         Format::Table => writeln!(

@@ -40,8 +40,10 @@ pub(super) fn table(out: &mut dyn Write, view: View, diagnosis: &Diagnosis) -> i
 /// Writes one finding per line: severity, code, message and help, separated by tabs.
 pub(super) fn raw(out: &mut dyn Write, diagnosis: &Diagnosis) -> io::Result<()> {
     diagnosis.findings.iter().try_for_each(|finding| {
-        let (severity, code) = (finding.severity.as_str(), finding.code.as_str());
-        let (message, help) = (&finding.message, &finding.help);
+        let severity = finding.severity.as_str();
+        let code = finding.code.as_str();
+        let message = &finding.message;
+        let help = &finding.help;
         writeln!(out, "{severity}\t{code}\t{message}\t{help}")
     })
 }

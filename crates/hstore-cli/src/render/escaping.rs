@@ -27,7 +27,8 @@ impl Write for Escaping<'_> {
             return self.out.write(bytes);
         }
         for chunk in bytes.utf8_chunks() {
-            let (text, invalid) = (escape::lines(chunk.valid()), chunk.invalid().escape_ascii());
+            let text = escape::lines(chunk.valid());
+            let invalid = chunk.invalid().escape_ascii();
             write!(self.out, "{text}{invalid}")?;
         }
         Ok(bytes.len())

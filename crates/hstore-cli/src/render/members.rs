@@ -57,8 +57,11 @@ pub(super) fn table(out: &mut dyn Write, view: View, members: &[Member]) -> io::
 
 pub(super) fn raw(out: &mut dyn Write, members: &[Member]) -> io::Result<()> {
     members.iter().try_for_each(|member| {
-        let (id, name, kind) = (member.id, &member.name, kind(member));
-        let (peer, client) = (address(&member.peer_ur_ls), address(&member.client_ur_ls));
+        let id = member.id;
+        let name = &member.name;
+        let kind = kind(member);
+        let peer = address(&member.peer_ur_ls);
+        let client = address(&member.client_ur_ls);
         writeln!(out, "{id}\t{name}\t{kind}\t{peer}\t{client}")
     })
 }
@@ -164,8 +167,10 @@ pub(super) fn table_hashes(out: &mut dyn Write, view: View, rows: &[HashRow]) ->
 
 pub(super) fn raw_hashes(out: &mut dyn Write, rows: &[HashRow]) -> io::Result<()> {
     rows.iter().try_for_each(|row| {
-        let (node, revision) = (row.node, row.revision);
-        let (compacted, hash) = (compacted(row), hash_or_error(row));
+        let node = row.node;
+        let revision = row.revision;
+        let compacted = compacted(row);
+        let hash = hash_or_error(row);
         writeln!(out, "{node}\t{revision}\t{compacted}\t{hash}")
     })
 }

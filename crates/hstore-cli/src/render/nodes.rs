@@ -53,7 +53,8 @@ pub(super) fn status(
     let process = node.process.clone().unwrap_or_default();
     let mut row = |name, value| rows(out, view, [(name, value)]);
 
-    let (name, id) = (&node.cluster_name, node.cluster_id);
+    let name = &node.cluster_name;
+    let id = node.cluster_id;
     row("cluster", format!("{name} ({id:016x})"))?;
     let health = match phase {
         // The founder leads a cluster of its own, which serves only once a majority has joined.
@@ -61,7 +62,9 @@ pub(super) fn status(
         _ => cluster.map(nodes::headline),
     };
     row("health", health.unwrap_or_else(|| "unknown".to_owned()))?;
-    let (name, id, role) = (member.name, member.node_id, nodes::role_name(node.role()));
+    let name = member.name;
+    let id = member.node_id;
+    let role = nodes::role_name(node.role());
     row("node", format!("{name} (id {id}, {role}) at {address}"))?;
     match node.leader {
         0 => row("term", format!("{}, no leader", node.term))?,
@@ -72,7 +75,8 @@ pub(super) fn status(
         }
     }
 
-    let (rev, keys) = (store.revision, text::count(store.keys, "key"));
+    let rev = store.revision;
+    let keys = text::count(store.keys, "key");
     let records = text::count(store.records, "record");
     let history = match store.compacted_revision {
         0 => "nothing compacted".to_owned(),

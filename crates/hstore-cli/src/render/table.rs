@@ -25,7 +25,8 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
         Data::Unchanged(_) => writeln!(out, "{ok}  no changes"),
         Data::Planned(report) => writeln!(out, "{ok}  {}", report.summary()),
         Data::WrittenWithLease { revision, lease } => {
-            let (id, ttl) = (lease.id, lease.ttl.as_secs());
+            let id = lease.id;
+            let ttl = lease.ttl.as_secs();
             writeln!(out, "{ok}  rev {revision}  lease {id:x}  {ttl} s")
         }
         Data::Lease(lease) => self::lease(out, view, lease),
@@ -38,7 +39,8 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
             writeln!(out, "{ok}  {key}  token {token}  lease {lease:x}")
         }
         Data::ElectionLeader(leader) => {
-            let (key, value) = (view.text(&leader.key), view.text(&leader.value));
+            let key = view.text(&leader.key);
+            let value = view.text(&leader.value);
             writeln!(out, "{:>8}  {key}  {value}", leader.mod_revision.0)
         }
         Data::Txn(report) => txn(out, view, report),
@@ -138,7 +140,9 @@ pub(super) fn change(
 }
 
 fn txn(out: &mut dyn Write, view: View, report: &TxnReport) -> io::Result<()> {
-    let (ok, branch, revision) = (view.ok(), report.branch(), report.revision);
+    let ok = view.ok();
+    let branch = report.branch();
+    let revision = report.revision;
     writeln!(out, "{ok}  {branch}  rev {revision}")?;
     for step in &report.results {
         match step {
@@ -147,7 +151,8 @@ fn txn(out: &mut dyn Write, view: View, report: &TxnReport) -> io::Result<()> {
             OpResult::Get(pairs) if pairs.is_empty() => writeln!(out, "not found")?,
             OpResult::Get(pairs) => {
                 for pair in pairs {
-                    let (key, value) = (view.text(&pair.key), view.text(&pair.value));
+                    let key = view.text(&pair.key);
+                    let value = view.text(&pair.value);
                     writeln!(out, "{key}  {value}")?;
                 }
             }
@@ -157,7 +162,8 @@ fn txn(out: &mut dyn Write, view: View, report: &TxnReport) -> io::Result<()> {
 }
 
 fn lease(out: &mut dyn Write, view: View, lease: &Lease) -> io::Result<()> {
-    let (remaining, ttl) = (lease.remaining.as_secs(), lease.ttl.as_secs());
+    let remaining = lease.remaining.as_secs();
+    let ttl = lease.ttl.as_secs();
     let keys = lease.keys.iter().map(|key| format!("  {}", view.text(key)));
     let keys: String = keys.collect();
     writeln!(out, "lease {:x}  {remaining} of {ttl} s{keys}", lease.id)

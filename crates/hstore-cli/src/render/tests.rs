@@ -83,7 +83,8 @@ fn single_value_renders_without_decoration() {
 
 #[test]
 fn base64_option_encodes_values() {
-    let (mut view, value) = (View::default(), Data::Value(pair("foo", b"bar")));
+    let mut view = View::default();
+    let value = Data::Value(pair("foo", b"bar"));
     view.base64 = true;
     let output = Output::capture(view, |out, view| data(out, view, &value));
     assert_eq!([output.table, output.raw], ["YmFy\n", "YmFy"]);
@@ -145,7 +146,8 @@ fn history_includes_deletions() {
 fn unreachable_nodes_are_listed_and_highlighted() {
     let mut cluster = cluster("L-");
     cluster.members.push(member(12, 'l'));
-    let (nodes, mut view) = (Data::Nodes(cluster), View::default());
+    let nodes = Data::Nodes(cluster);
+    let mut view = View::default();
     let table = "\
 NAME  ID  ADDRESS          HEALTH       TYPE     TERM  LAG  REV       UPTIME  VERSION
 n1     1  192.0.2.1:2379   ok           leader      4    0    7    1 min 1 s  0.1.0
@@ -219,7 +221,8 @@ fn founder_is_not_healthy_before_it_serves() {
 /// Lists `pairs` in pages of two.
 fn list(pairs: &[KeyValue], keys_only: bool) -> Output {
     Output::capture(View::default(), |out, view| {
-        let (mut listing, mut pages) = (Listing::new(view, keys_only), pairs.chunks(2));
+        let mut listing = Listing::new(view, keys_only);
+        let mut pages = pairs.chunks(2);
         pages.try_for_each(|page| listing.write_page(out, page))
     })
 }
@@ -227,7 +230,8 @@ fn list(pairs: &[KeyValue], keys_only: bool) -> Output {
 #[test]
 fn listing_aligns_keys_with_one_pair_per_line() {
     let pairs = [pair("a", b"1"), pair("grün", b"2\n"), pair("a\tb", b"\xff")];
-    let (full, keys) = (list(&pairs, false), list(&pairs, true));
+    let full = list(&pairs, false);
+    let keys = list(&pairs, true);
     assert_eq!(full.table, "a     1\ngrün  2\\n\na\\tb  \\xff\n");
     assert_eq!(full.raw, "a\t1\ngrün\t2\n\na\tb\t\u{fffd}\n");
     assert_eq!(keys.table, "a\ngrün\na\\tb\n");
@@ -270,7 +274,9 @@ fn watch_event_is_one_line_in_all_formats() {
 
 #[test]
 fn acquired_lock_shows_key_and_token() {
-    let (key, token, lease) = ("l/7f".into(), 12, 0x7f);
+    let key = "l/7f".into();
+    let token = 12;
+    let lease = 0x7f;
     let held = Data::Acquired { key, token, lease };
     let json = assert_text(&held, "OK  l/7f  token 12  lease 7f\n", "l/7f\t12\n");
     assert_eq!(json, json!({"key": "l/7f", "lease": "7f", "token": 12}));
@@ -298,7 +304,9 @@ fn txn_shows_branch_and_operation_results() {
 
 #[test]
 fn role_permissions_render_in_all_formats() {
-    let (name, start, end) = ("r".into(), "a".into(), "f".into());
+    let name = "r".into();
+    let start = "a".into();
+    let end = "f".into();
     let permission = |access, keys| Permission { keys, access };
     let permissions = vec![
         permission(Access::Read, KeyRange::One("k".into())),
@@ -370,7 +378,8 @@ fn missing_hash_shows_error() {
 
 #[test]
 fn alarms_use_etcd_names() {
-    let (member_id, alarm) = (5, AlarmType::Nospace.into());
+    let member_id = 5;
+    let alarm = AlarmType::Nospace.into();
     let output = render(&Data::Alarms(vec![AlarmMember { member_id, alarm }]));
     assert_eq!(output.raw, "NOSPACE\t5\n");
     assert_eq!(output.value()["alarms"][0]["alarm"], "NOSPACE");

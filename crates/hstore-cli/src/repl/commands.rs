@@ -60,7 +60,8 @@ impl Commands {
     }
 
     fn take(&mut self, end: usize) -> Numbered {
-        let (number, command) = (self.line_count + 1, self.pending()[..end].to_owned());
+        let number = self.line_count + 1;
+        let command = self.pending()[..end].to_owned();
         self.line_count += command.split('\n').count() as u64;
         self.start += end + 1;
         (number, command)

@@ -117,7 +117,8 @@ async fn refresh_loop(client: Client, sender: watch::Sender<State>) {
 
 /// Summarizes the cluster's health and leader in one line.
 pub(crate) fn summary(cluster: &ClusterDescription) -> String {
-    let (health, mut members) = (nodes::headline(cluster), cluster.members.iter());
+    let health = nodes::headline(cluster);
+    let mut members = cluster.members.iter();
     match members.find(|member| member.role() == Role::Leader) {
         Some(leader) => format!("{health}; {} is the leader", nodes::name(leader)),
         None => format!("{health}; no leader"),

@@ -79,7 +79,8 @@ impl BackupReport {
         let mut rows = vec![("file", self.file.display().to_string())];
         match &self.contents {
             BackupContents::Hstore(summary) => {
-                let (header, last) = (&summary.header, summary.header.last);
+                let header = &summary.header;
+                let last = summary.header.last;
                 rows.extend([
                     ("cluster", header.cluster_id.to_string()),
                     ("revision", history(header.revision, header.compacted)),

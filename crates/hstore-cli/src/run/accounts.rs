@@ -142,7 +142,8 @@ impl Accounts {
 
     /// Returns the differences, in the order in which to apply them.
     pub(super) async fn plan(&self, client: &Client) -> Result<Vec<Change>, Error> {
-        let (mut grants, mut revocations) = (Vec::new(), Vec::new());
+        let mut grants = Vec::new();
+        let mut revocations = Vec::new();
         let roles = client.roles().await?;
         for (name, wanted) in &self.roles {
             let held = if roles.contains(name) {
@@ -152,7 +153,8 @@ impl Accounts {
                 Vec::new()
             };
             for Permission(access, keys) in wanted {
-                let (access, keys) = (*access, keys.clone());
+                let access = *access;
+                let keys = keys.clone();
                 let permission = hstore_client::Permission { keys, access };
                 if !held.contains(&permission) {
                     grants.push(Change::Grant(name.clone(), permission));
@@ -182,7 +184,8 @@ impl Accounts {
                 continue;
             };
             for role in user.roles.iter().filter(|it| !held.contains(it)) {
-                let (user, role) = (name.clone(), role.clone());
+                let user = name.clone();
+                let role = role.clone();
                 grants.push(Change::GrantRole { user, role });
             }
             if let Some(password) = user.password.as_ref().filter(|_| !is_new)

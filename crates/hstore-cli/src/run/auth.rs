@@ -31,7 +31,8 @@ pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Fail
 }
 
 async fn apply(context: &Context, file: &Path, is_dry_run: bool) -> Result<Data, Failure> {
-    let (client, accounts) = (&context.client, Accounts::read(file)?);
+    let client = &context.client;
+    let accounts = Accounts::read(file)?;
     let note = |text: &str| render::note(context.view.format, text);
     for (role, keys) in accounts.permissions() {
         let role = line(role);
@@ -85,7 +86,8 @@ pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Fail
         User::Delete { name } => revoke(context, client.delete_user(name)).await?,
         User::List => return Ok(Data::Auth(AuthData::Users(client.users().await?))),
         User::Show { name } => {
-            let (name, roles) = (name.clone(), client.roles_of(name).await?);
+            let roles = client.roles_of(name).await?;
+            let name = name.clone();
             return Ok(Data::Auth(AuthData::User { name, roles }));
         }
         User::Password { name } => {

@@ -76,7 +76,8 @@ async fn ensure_prefix_unused(context: &Context, prefix: &Bytes) -> Result<(), F
     match context.client.count(keys, Read::default()).await?.value {
         0 => Ok(()),
         count => {
-            let (keys, prefix) = (text::count(count, "key"), context.view.text(prefix));
+            let keys = text::count(count, "key");
+            let prefix = context.view.text(prefix);
             Err(Failure::Conflict(format!(
                 "{keys} with the prefix {prefix} would be deleted after the run; use another \
                  --prefix, delete them first, or pass --keep"

@@ -26,7 +26,8 @@ pub(super) async fn count(context: &Context, name: &str, args: &Count) -> Result
 }
 
 pub(super) async fn append(context: &Context, args: &Append) -> Result<Data, Failure> {
-    let (value, file) = (args.source.value.as_ref(), args.source.file.as_ref());
+    let value = args.source.value.as_ref();
+    let file = args.source.file.as_ref();
     let function = Function::Append(context.input.value(value, file).await?);
     apply(context, &args.key, function, query(&args.query)).await
 }

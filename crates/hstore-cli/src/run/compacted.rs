@@ -55,7 +55,8 @@ pub(super) async fn explain_revert(
     if failure.code() != ErrorCode::Compacted {
         return failure;
     }
-    let (point, source) = (Point::of(args.to), source(context).await);
+    let point = Point::of(args.to);
+    let source = source(context).await;
     let import = import(context).await;
     let mut commands = Vec::new();
     let mut overwrites = false;
@@ -71,7 +72,8 @@ pub(super) async fn explain_revert(
         commands.push(if only_restores {
             format!("{} | {import} --if-absent", export(""))
         } else if prefix.ends_with(|ch: char| !ch.is_ascii_alphanumeric()) {
-            let (export, prefix) = (export(" --strip-prefix"), quote(prefix));
+            let export = export(" --strip-prefix");
+            let prefix = quote(prefix);
             format!("{export} | {import} --sync --prefix={prefix}")
         } else {
             // `--sync` refuses a prefix without a separator.
@@ -83,7 +85,8 @@ pub(super) async fn explain_revert(
     } else {
         ""
     };
-    let (cause, commands) = (point.cause(&failure), commands.join("\n  "));
+    let cause = point.cause(&failure);
+    let commands = commands.join("\n  ");
     let message = format!("{cause}. To get the keys from a backup{caution}:\n  {commands}");
     Failure::with_code(ErrorCode::Compacted, message)
 }
@@ -109,7 +112,8 @@ pub(super) async fn explain_diff(
     };
     let source = source(context).await;
     let commands = points.iter().map(|it| export(&source, keys, *it, ""));
-    let (cause, commands) = (first.cause(&failure), commands.collect::<Vec<_>>());
+    let cause = first.cause(&failure);
+    let commands = commands.collect::<Vec<_>>();
     let commands = commands.join("\n  ");
     let message = format!("{cause}. To read the keys from a backup:\n  {commands}");
     Failure::with_code(ErrorCode::Compacted, message)
@@ -160,7 +164,8 @@ fn printable(keys: &KeyRange) -> Option<&str> {
 
 /// Returns the command that exports `keys`. Each of `options` begins with a space.
 fn export(source: &str, keys: &KeyRange, point: Point, options: &str) -> String {
-    let (command, point) = ("hstore-server backup export", point.option());
+    let command = "hstore-server backup export";
+    let point = point.option();
     let prefix = match printable(keys) {
         Some("") => "--all".to_owned(),
         Some(prefix) if prefix.starts_with('-') => {

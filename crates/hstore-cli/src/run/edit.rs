@@ -90,7 +90,8 @@ async fn edit(
         let error = std::io::Error::other(format!("{status}; nothing was stored"));
         return Err(Failure::io(format!("the editor {editor} failed"), error));
     }
-    let (new, since) = (read(path, &old.value)?, old.mod_revision.0);
+    let new = read(path, &old.value)?;
+    let since = old.mod_revision.0;
     if new == old.value {
         return Ok(Data::Unchanged(since));
     }

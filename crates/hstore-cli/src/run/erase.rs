@@ -126,10 +126,8 @@ async fn erase(
     if let Some(takeover) = takeover.and_then(Takeover::from_json) {
         on_etcd.extend(takeover.on_etcd);
     }
-    let (erasing, probing) = (
-        client.clone().with_timeout(MEMBER_TIMEOUT),
-        client.with_timeout(PROBE_TIMEOUT),
-    );
+    let erasing = client.clone().with_timeout(MEMBER_TIMEOUT);
+    let probing = client.with_timeout(PROBE_TIMEOUT);
     // The request itself would be repeated for an hour.
     let failure = async {
         loop {

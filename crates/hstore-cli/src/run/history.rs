@@ -75,10 +75,8 @@ pub(super) async fn history(context: &Context, args: &History) -> Result<Data, F
         let Some(oldest) = history.records.last() else {
             return Err(no_records(context, &key, history.compacted));
         };
-        let (oldest, remaining) = (
-            oldest.mod_revision,
-            args.limit.saturating_sub(history.records.len() as u64),
-        );
+        let oldest = oldest.mod_revision;
+        let remaining = args.limit.saturating_sub(history.records.len() as u64);
         history.more &= oldest > since;
         if !history.more || remaining == 0 {
             history.records.retain(|it| it.mod_revision >= since);
@@ -123,7 +121,8 @@ async fn of_prefix(
     args: &History,
     [since, before]: [Revision; 2],
 ) -> Result<Data, Failure> {
-    let (client, keys) = (&context.client, context.input.range(&args.key, true)?);
+    let client = &context.client;
+    let keys = context.input.range(&args.key, true)?;
     let bounds = client.history(keys.start().clone(), 1, Revision(0)).await?;
     let oldest = bounds.compacted.0.max(since.0).max(1);
     let mut last = if before.0 > 0 {
@@ -131,7 +130,8 @@ async fn of_prefix(
     } else {
         bounds.revision.0
     };
-    let (mut remaining, mut span) = (args.limit, SPAN_GROWTH);
+    let mut remaining = args.limit;
+    let mut span = SPAN_GROWTH;
     while last >= oldest {
         span = span.saturating_mul(SPAN_GROWTH);
         let first = oldest.max(last - span);
@@ -179,7 +179,9 @@ async fn newest_changes(
 ) -> Result<(VecDeque<Change>, Option<Revision>), Error> {
     let size = |it: &Change| size_of::<Change>() + it.pair.key.len() + it.pair.value.len();
     let mut watch = context.client.watch(keys.clone()).from(first).begin();
-    let (mut changes, mut bytes, mut omitted) = (VecDeque::new(), 0, None);
+    let mut changes = VecDeque::new();
+    let mut bytes = 0;
+    let mut omitted = None;
     while let Some(batch) = next_across_gaps(context, keys, &mut watch, last).await? {
         for change in batch
             .changes

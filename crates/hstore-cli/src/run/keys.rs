@@ -92,7 +92,8 @@ pub(super) async fn ttl(context: &Context, key: &OsStr) -> Result<Data, Failure>
 
 /// Moves a key to a new lease. Its previous lease may have other keys, so it is left alone.
 pub(super) async fn expire(context: &Context, key: &OsStr, ttl: Duration) -> Result<Data, Failure> {
-    let (client, key) = (&context.client, context.input.key(key)?);
+    let client = &context.client;
+    let key = context.input.key(key)?;
     let lease = client.grant_lease(ttl, None).await?;
     let request = TxnRequest {
         compare: vec![txn::compare(

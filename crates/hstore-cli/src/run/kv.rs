@@ -105,7 +105,8 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
         }
     }
     let response = client.delete(keys.clone()).await?;
-    let (count, revision) = (response.value, response.revision.0);
+    let count = response.value;
+    let revision = response.revision.0;
     if let Some((id, _)) = cluster
         && count > 0
     {
@@ -147,10 +148,8 @@ async fn delete_several(context: &Context, args: &Delete) -> Result<Data, Failur
         Some(Response::ResponseDeleteRange(range)) => range.deleted as u64,
         _ => 0,
     });
-    let (count, revision) = (
-        counts.sum(),
-        response.header.map_or(0, |header| header.revision),
-    );
+    let count = counts.sum();
+    let revision = response.header.map_or(0, |header| header.revision);
     if count == 0 {
         return Err(Failure::with_code(
             ErrorCode::KeyNotFound,

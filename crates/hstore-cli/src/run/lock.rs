@@ -45,7 +45,8 @@ async fn hold(
     if args.command.is_empty() {
         print_acquired(context, lock.fence(), session)?;
     }
-    let (key, token) = (OsStr::from_bytes(lock.key()), lock.token().to_string());
+    let key = OsStr::from_bytes(lock.key());
+    let token = lock.token().to_string();
     let grace = GRACE.min(session.ttl() / 5);
     let job = Job {
         words: &args.command,
@@ -78,7 +79,8 @@ async fn acquire(
     session: &Session,
 ) -> Result<HeldLock, Failure> {
     // The session adopts this key, with its value and its place in the queue.
-    let (client, own) = (&context.client, concurrency::key(&name, session.lease()));
+    let client = &context.client;
+    let own = concurrency::key(&name, session.lease());
     client
         .put_with_lease(own.clone(), own_name(), session.lease())
         .await?;

@@ -17,18 +17,15 @@ pub(super) async fn run(
     prefix: Option<&OsStr>,
     consistency: Consistency,
 ) -> Result<Data, Failure> {
-    let (client, prefix) = (
-        &context.client,
-        context.input.bytes(prefix.unwrap_or_default())?,
-    );
-    let (keys, mut read) = (
-        KeyRange::prefix(&prefix),
-        past::read_options(context, consistency).await?,
-    );
+    let client = &context.client;
+    let prefix = context.input.bytes(prefix.unwrap_or_default())?;
+    let keys = KeyRange::prefix(&prefix);
+    let mut read = past::read_options(context, consistency).await?;
     read.keys_only = true;
     let mut pages = client.pages(keys.clone(), read, None);
     while let Some(page) = pages.next().await? {
-        let (mut out, mut directory) = (output(), None::<Bytes>);
+        let mut out = output();
+        let mut directory = None::<Bytes>;
         for key in page.pairs.iter().map(|pair| &pair.key) {
             if directory.as_ref().is_none_or(|it| !key.starts_with(it)) {
                 let slash = memchr::memchr(b'/', key.get(prefix.len()..).unwrap_or_default());

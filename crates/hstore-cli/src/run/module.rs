@@ -55,10 +55,8 @@ async fn compile(input: Input, file: &Path) -> Result<Bytes, Failure> {
     let directory =
         tempfile::tempdir().map_err(|error| Failure::io("temporary directory", error))?;
     // clang must not take the file's name for an option.
-    let (source, module) = (
-        Path::new(".").join(file),
-        directory.path().join("function.wasm"),
-    );
+    let source = Path::new(".").join(file);
+    let module = directory.path().join("function.wasm");
     let mut clang = Command::from(child_command("clang"));
     clang
         .args(CLANG_FLAGS.split(' '))

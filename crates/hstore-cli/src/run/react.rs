@@ -150,7 +150,9 @@ impl Reactor<'_> {
             client: link.client.clone(),
             ..self.context.clone()
         };
-        let (keys, rev, current) = (self.keys.clone(), self.args.rev, link.found.revision());
+        let keys = self.keys.clone();
+        let rev = self.args.rev;
+        let current = link.found.revision();
         let listing = async {
             let next = match past::boundary(&context, rev).await? {
                 Revision(0) => current.next(),
@@ -162,10 +164,8 @@ impl Reactor<'_> {
                 keys_only: true,
                 ..Read::default()
             };
-            let (mut pages, mut known) = (
-                context.client.pages(keys, read, None),
-                Some(Known::default()),
-            );
+            let mut pages = context.client.pages(keys, read, None);
+            let mut known = Some(Known::default());
             while known.is_some() {
                 match pages.next().await {
                     Ok(Some(page)) => {
@@ -197,10 +197,8 @@ impl Reactor<'_> {
         render::note(self.context.view.format, note);
         let known = self.known.iter().flat_map(|it| it.keys.keys().cloned());
         let mut missing: BTreeSet<Bytes> = known.collect();
-        let (mut pages, mut revision) = (
-            link.client.pages(self.keys.clone(), Read::default(), None),
-            Revision(0),
-        );
+        let mut pages = link.client.pages(self.keys.clone(), Read::default(), None);
+        let mut revision = Revision(0);
         while let Some(page) = self.signals.interrupt("", pages.next()).await? {
             revision = page.revision;
             for pair in page.pairs {
@@ -278,7 +276,8 @@ async fn run_command(
     change: &Change,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let (pair, kind) = (&change.pair, if change.deleted { "delete" } else { "put" });
+    let pair = &change.pair;
+    let kind = if change.deleted { "delete" } else { "put" };
     let revision = pair.mod_revision;
     let mut env: Vec<(_, OsString)> = vec![
         (

@@ -39,7 +39,8 @@ pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failur
 }
 
 async fn revert(context: &Context, args: &Revert, ranges: &[KeyRange]) -> Result<Data, Failure> {
-    let (client, options) = (&context.client, args.plan);
+    let client = &context.client;
+    let options = args.plan;
     let to = past::revision(context, args.to).await?;
     let until = OptionFuture::from(args.until.map(|it| past::revision(context, it)))
         .await

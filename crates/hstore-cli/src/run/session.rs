@@ -44,7 +44,9 @@ pub(super) fn print_acquired(
     fence: &Fence,
     session: &Session,
 ) -> std::io::Result<()> {
-    let (key, token, lease) = (fence.key().clone(), fence.token().0, session.lease());
+    let key = fence.key().clone();
+    let token = fence.token().0;
+    let lease = session.lease();
     render::print(context.view, &Data::Acquired { key, token, lease })
 }
 

@@ -74,7 +74,8 @@ pub(super) async fn run(context: &Context, command: &Snapshot) -> Result<Data, F
              host",
         )),
         Snapshot::Status { file, identity } => {
-            let (file, shows_progress) = (file.clone(), context.progress);
+            let file = file.clone();
+            let shows_progress = context.progress;
             let identities = Identities::read(identity)?;
             let report = blocking(move || report(&file, &identities, shows_progress)).await?;
             Ok(Data::SnapshotStatus(Box::new(report)))
@@ -132,8 +133,10 @@ async fn download(
     file: &Path,
     output: &mut AtomicFile,
 ) -> Result<(SaveReport, Progress), Failure> {
-    let (is_encrypted, len) = (snapshot.is_encrypted(), snapshot.remaining_bytes);
-    let (mut hasher, mut checksum) = (Sha256::new(), None);
+    let is_encrypted = snapshot.is_encrypted();
+    let len = snapshot.remaining_bytes;
+    let mut hasher = Sha256::new();
+    let mut checksum = None;
     let progress = Progress::bytes(context.progress, Some(snapshot.remaining_bytes));
     progress.set_message(format!("from {}", snapshot.address));
     while let Some(chunk) = snapshot.next().await? {

@@ -26,7 +26,9 @@ pub(super) async fn print_for_plan(
         return;
     };
     let [to, until] = [first - 1, *last].map(Revision);
-    let (mut others, mut is_exact, mut needs_gaps) = (Vec::new(), true, false);
+    let mut others = Vec::new();
+    let mut is_exact = true;
+    let mut needs_gaps = false;
     // Other clients may have written between the transactions.
     if until.0 - to.0 > revisions.len() as i64 {
         let at = |keys, revision| stored(&context.client, keys, revision);

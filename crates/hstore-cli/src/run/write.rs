@@ -12,8 +12,10 @@ use crate::report::Data;
 
 pub(super) async fn set(context: &Context, args: &Set) -> Result<Data, Failure> {
     let Context { client, input, .. } = context;
-    let (value, file) = (args.source.value.as_ref(), args.source.file.as_ref());
-    let (key, value) = (input.key(&args.key)?, input.value(value, file).await?);
+    let value = args.source.value.as_ref();
+    let file = args.source.file.as_ref();
+    let key = input.key(&args.key)?;
+    let value = input.value(value, file).await?;
     let Some(ttl) = args.ttl else {
         let revision = put(context, args, &key, value, args.lease.unwrap_or(0)).await?;
         return Ok(Data::Written(revision.0));
@@ -36,7 +38,8 @@ async fn put(
     value: Bytes,
     lease: i64,
 ) -> Result<Revision, Failure> {
-    let (client, pair) = (&context.client, (key.clone(), value));
+    let client = &context.client;
+    let pair = (key.clone(), value);
     let written = if args.if_absent {
         let is_absent = txn::compare(key.clone(), Relation::Equal, Target::Version(0));
         ttl::put_if(client, vec![is_absent], pair, lease).await?
@@ -53,8 +56,10 @@ async fn put(
 }
 
 pub(super) async fn update(context: &Context, args: &Update) -> Result<Data, Failure> {
-    let (client, key) = (&context.client, context.input.key(&args.key)?);
-    let (value, file) = (args.source.value.as_ref(), args.source.file.as_ref());
+    let client = &context.client;
+    let key = context.input.key(&args.key)?;
+    let value = args.source.value.as_ref();
+    let file = args.source.file.as_ref();
     let value = context.input.value(value, file).await?;
     let exists = txn::compare(key.clone(), Relation::Greater, Target::Version(0));
     let written = if args.keep_ttl {

@@ -19,7 +19,8 @@ struct Home {
 
 impl Home {
     fn new() -> Home {
-        let (dir, ca) = (TempDir::new().unwrap(), Ca::new("remote"));
+        let dir = TempDir::new().unwrap();
+        let ca = Ca::new("remote");
         let remote = FakeNode::start(&[]).with_tls(&ca.issue("127.0.0.1"), &ca);
         let home = Home { dir, ca, remote };
         let identity = home.ca.issue("alice");

@@ -53,7 +53,8 @@ impl Cli {
         let _ignored = stdin.write_all(input.as_bytes()).await;
         let output = child.wait_with_output().await.unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+        let stdout = text(output.stdout);
+        let stderr = text(output.stderr);
         assert_eq!(output.status.code(), Some(exit), "{arguments}: {stderr}");
         Output { stdout, stderr }
     }
@@ -298,7 +299,9 @@ async fn leftover_temporary_file_is_not_reused() {
 
 #[tokio::test]
 async fn hash_authenticates_and_compares_every_pair_of_members() {
-    let (cli, two, three) = (Cli::new(&[]), FakeNode::start(&[]), FakeNode::start(&[]));
+    let cli = Cli::new(&[]);
+    let two = FakeNode::start(&[]);
+    let three = FakeNode::start(&[]);
     for (node, compacted) in [(&cli.node, 1), (&two, 5), (&three, 5)] {
         cli.node.state().members.push(node.address.clone());
         node.state().hash.compact_revision = compacted;
@@ -321,7 +324,8 @@ async fn oversized_input_is_reported() {
         (&lines("a"), "import -", 8),
         ("", "--keep-going", 1),
     ] {
-        let (cli, input) = (Cli::new(&[]), format!("{start}{padding}"));
+        let cli = Cli::new(&[]);
+        let input = format!("{start}{padding}");
         let stderr = cli.pipe(&input, arguments, exit).await.stderr;
         assert!(stderr.contains("exceeds the 64 MiB limit"), "{stderr}");
     }

@@ -63,7 +63,8 @@ impl QueueEntry {
             .await?;
         let as_of = revision(response.header.as_ref())?;
         let mut pairs = response.responses.into_iter().map(first_pair);
-        let (own, first) = (pairs.next().flatten(), pairs.next().flatten());
+        let own = pairs.next().flatten();
+        let first = pairs.next().flatten();
         let token = match (response.succeeded, own) {
             (true, _) => as_of,
             (false, None) => {

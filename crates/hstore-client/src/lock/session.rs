@@ -176,7 +176,8 @@ mod tests {
         let hosts = vec!["nowhere:1".parse().unwrap()];
         let client = Client::with_dialer(hosts, Arc::new(RefusingDialer), 7).unwrap();
         // The renewal fails with less than `RETRY_DELAY` left.
-        let (ttl, granted_at) = (RETRY_DELAY, Instant::now());
+        let ttl = RETRY_DELAY;
+        let granted_at = Instant::now();
         let (sender, lost) = watch::channel(Some(granted_at));
         keep_alive(client, 7, ttl, granted_at, sender).await;
         assert_eq!((*lost.borrow(), granted_at.elapsed()), (None, ttl));

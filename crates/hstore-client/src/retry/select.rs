@@ -31,7 +31,8 @@ impl Shared {
                 sleep(delay).await;
                 continue;
             }
-            let (limit, deadline) = (retry.ping_budget()?, retry.deadline);
+            let limit = retry.ping_budget()?;
+            let deadline = retry.deadline;
             let pings = candidates.iter().map(|it| self.ping(it, limit, deadline));
             let mut race = Race::new(pings.collect());
             while let Some((address, failure)) = race.next().await.transpose()? {

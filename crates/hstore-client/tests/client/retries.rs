@@ -166,10 +166,8 @@ async fn call_meets_its_deadline_while_another_authenticates() {
     let client = Client::connect(&[host])
         .unwrap()
         .as_user(Credentials::new("alice", "secret"));
-    let (long, short) = (
-        client.clone().with_timeout(LONG),
-        client.with_timeout(SHORT),
-    );
+    let long = client.clone().with_timeout(LONG);
+    let short = client.with_timeout(SHORT);
     let mut authenticating = std::pin::pin!(long.get("k", Read::default()));
     assert!(timeout(SHORT / 4, &mut authenticating).await.is_err());
     tokio::select! {
@@ -317,7 +315,8 @@ async fn hung_host_does_not_turn_a_rejected_write_into_an_unknown_outcome() {
 
 #[tokio::test]
 async fn connection_refused_is_unreachable_not_unknown_outcome() {
-    let ((_first, one), (_second, two)) = (dead_host(), dead_host());
+    let (_first, one) = dead_host();
+    let (_second, two) = dead_host();
     let client = Client::connect(&[&one, &two]).unwrap().with_timeout(LONG);
     let started_at = Instant::now();
     for error in [

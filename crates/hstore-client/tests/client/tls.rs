@@ -32,9 +32,14 @@ fn client(hosts: &str, tls: Tls) -> Client {
 
 #[tokio::test]
 async fn failed_handshake_names_its_cause_without_retries() {
-    let (ca, other, namesake) = (Ca::new("a"), Ca::new("b"), Ca::new("a"));
-    let (valid, expired) = (ca.issue(HOST), ca.issue_until(HOST, 2001));
-    let (foreign, forged, misnamed) = (other.issue(HOST), namesake.issue(HOST), ca.issue("db"));
+    let ca = Ca::new("a");
+    let other = Ca::new("b");
+    let namesake = Ca::new("a");
+    let valid = ca.issue(HOST);
+    let expired = ca.issue_until(HOST, 2001);
+    let foreign = other.issue(HOST);
+    let forged = namesake.issue(HOST);
+    let misnamed = ca.issue("db");
     for (server, identity, code, expected) in [
         (Some(&foreign), Some(&valid), AuthFailed, "unknown CA"),
         (Some(&forged), Some(&valid), AuthFailed, "unknown CA"),
@@ -77,7 +82,8 @@ async fn failed_handshake_names_its_cause_without_retries() {
         (None, Some(&valid), TlsFailed, "does not use TLS"),
     ] {
         let node = server.map_or_else(|| FakeNode::start(&[]), |server| node(server, &ca));
-        let (host, tls) = (&node.address, tls(&ca, identity.map(String::as_str)));
+        let host = &node.address;
+        let tls = tls(&ca, identity.map(String::as_str));
         let client = client(host, tls.clone());
         let error = timeout(LONG, client.put("k", "v"))
             .await
@@ -131,7 +137,8 @@ async fn client_skips_a_bad_certificate_and_fails_over_to_a_discovered_member() 
     let ca = Ca::new("a");
     let valid = ca.issue(HOST);
     let expired = node(&ca.issue_until(HOST, 2001), &ca);
-    let (first, second) = (node(&valid, &ca), node(&valid, &ca));
+    let first = node(&valid, &ca);
+    let second = node(&valid, &ca);
     first.state().members = vec![first.address.clone(), second.address.clone()];
     let hosts = format!("{},https://{}", expired.address, first.address);
     let client = client(&hosts, tls(&ca, Some(&valid)));
@@ -151,10 +158,8 @@ async fn client_skips_a_bad_certificate_and_fails_over_to_a_discovered_member() 
 #[tokio::test]
 async fn admin_client_verifies_the_host_as_written() {
     let ca = Ca::new("a");
-    let (node, tls) = (
-        node(&ca.issue("db"), &ca),
-        tls(&ca, Some(&ca.issue("root"))),
-    );
+    let node = node(&ca.issue("db"), &ca);
+    let tls = tls(&ca, Some(&ca.issue("root")));
     let connect =
         |host| AdminClient::connect(node.address.parse().unwrap(), host, Some(&tls), None);
     connect("db:7").await.unwrap().status().await.unwrap();
@@ -163,7 +168,8 @@ async fn admin_client_verifies_the_host_as_written() {
 
 #[tokio::test]
 async fn local_credentials_are_found_by_address_and_reread_after_renewal() {
-    let (ca, dir) = (Ca::new("a"), tempfile::tempdir().unwrap());
+    let ca = Ca::new("a");
+    let dir = tempfile::tempdir().unwrap();
     let node = node(&ca.issue(NODE_NAME), &ca);
     let port = node.address.rsplit(':').next().unwrap();
     let registry = Registry::at(dir.path().join("run"));

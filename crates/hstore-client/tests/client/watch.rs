@@ -64,7 +64,8 @@ async fn resumes_on_another_node_after_last_delivered_revision() {
 #[tokio::test]
 async fn skips_nodes_of_another_cluster_when_resuming() {
     let one = node(&[&[Events(&[11]), Reset]]);
-    let (restored, two) = (node(&[&[Events(&[13])]]), node(&[&[Events(&[12])]]));
+    let restored = node(&[&[Events(&[13])]]);
+    let two = node(&[&[Events(&[12])]]);
     restored.state().cluster_id = one.state().cluster_id + 1;
     let mut watch = watch(&[&one, &restored, &two], 0);
     assert_eq!(revisions(&mut watch, 2).await, [11, 12]);

@@ -178,7 +178,8 @@ impl Auth {
 
     /// Returns the commands after which root exists, has the root role and, if given, `password`.
     pub fn root_setup(&self, password: Option<PasswordHash>) -> Vec<AuthCommand> {
-        let (name, role): (Arc<str>, _) = (ROOT_USER.into(), ROOT_ROLE.into());
+        let name: Arc<str> = ROOT_USER.into();
+        let role = ROOT_ROLE.into();
         let user = name.clone();
         let account = match self.user(ROOT_USER) {
             None => Some(AuthCommand::UserAdd { name, password }),

@@ -14,7 +14,8 @@ impl ChangeCommand {
     /// Applies a built-in function and its query to the current value. Also returns the work done,
     /// as a number of bytes copied.
     pub(crate) fn evaluate(&self, old: Option<&Bytes>) -> (Result<Effect, ChangeFailure>, usize) {
-        let (change, limit) = (&self.change, self.value_bytes_max);
+        let change = &self.change;
+        let limit = self.value_bytes_max;
         let mut work = PatchWork::default();
         let value = apply(&change.function, old.map(|old| &old[..]), limit, &mut work);
         let effect = value.and_then(|value| {
@@ -37,7 +38,8 @@ impl ChangeCommand {
 impl Change {
     /// Applies a built-in function and its query to a value, without a limit on the result.
     pub fn evaluate(&self, old: Option<&Bytes>) -> Result<Effect, ChangeFailure> {
-        let (bytes, work) = (old.map(|old| &old[..]), &mut PatchWork::default());
+        let bytes = old.map(|old| &old[..]);
+        let work = &mut PatchWork::default();
         let value = apply(&self.function, bytes, usize::MAX, work)?;
         let result = self.query.evaluate(old, value.as_ref().or(old))?;
         Ok(Effect { value, result })

@@ -107,7 +107,8 @@ impl Json {
                 return Some(self.scalar(kind, token));
             }
         };
-        let (depth, first) = (depth.checked_sub(1)?, stack.len());
+        let depth = depth.checked_sub(1)?;
+        let first = stack.len();
         *rest = &rest[1..];
         while !matches!(peek(rest)?, b']' | b'}') {
             let child = self.take_value(rest, depth, stack)?;
@@ -223,7 +224,8 @@ impl Json {
         }
         let target = target.filter(|target| target.kind == Kind::Object);
         let target = target.unwrap_or(Value::new(Kind::Object, 0..0));
-        let (first, mut next) = (stack.len(), 0);
+        let first = stack.len();
+        let mut next = 0;
         for position in 0..self.members(patch).len() {
             let [name, value] = self.members(patch)[position];
             let found = self.search(target, self.text(name));
@@ -357,10 +359,13 @@ impl Json {
             return false;
         }
         if a.is_container() {
-            let (a, b) = (self.children(a), self.children(b));
+            let a = self.children(a);
+            let b = self.children(b);
             return a.len() == b.len() && a.iter().zip(b).all(|(a, b)| self.equal(*a, *b));
         }
-        let (is_number, a, b) = (a.kind == Kind::Number, self.text(a), self.text(b));
+        let is_number = a.kind == Kind::Number;
+        let a = self.text(a);
+        let b = self.text(b);
         a == b || is_number && normalize(a).is_some_and(|a| Some(a) == normalize(b))
     }
 

@@ -155,7 +155,8 @@ impl ClockHistory {
         } else {
             TimeStatus::Agreed
         };
-        let (ms, status) = (time_ms, Some(status));
+        let ms = time_ms;
+        let status = Some(status);
         let inferred = self.inferred.get_or_insert_default();
         inferred.record(WallTime { ms, status }, lease, end);
     }

@@ -122,7 +122,8 @@ impl ClockHistory {
     ) -> Result<Candidates, E> {
         let before = positions.start() - 1;
         // The last position that surely preceded the time, and the last that did not surely follow.
-        let (mut reached, mut possible) = (before, *positions.end());
+        let mut reached = before;
+        let mut possible = *positions.end();
         let mut repeats = Vec::new();
         for span in self.spans(&positions, time_of)? {
             let Some(corrections) = span.corrections() else {
@@ -176,7 +177,8 @@ impl ClockHistory {
             }
             let is_exact = span.hidden == Bounds::default();
             let correction_ms = span.correction_ms.filter(|_| is_exact);
-            let (ahead_ms, mut first) = (correction_ms.map(i64::wrapping_neg), span.after + 1);
+            let ahead_ms = correction_ms.map(i64::wrapping_neg);
+            let mut first = span.after + 1;
             let is_continued =
                 |it: &mut Doubt| it.ahead_ms == ahead_ms && *it.positions.end() == span.after;
             if let Some(previous) = doubts.pop_if(is_continued) {
@@ -201,7 +203,8 @@ impl ClockHistory {
         let steps = steps(&self.periods);
         let mut hidden = hidden_steps(&self.periods, &steps);
         let mut spans = Vec::with_capacity(self.periods.len() + 2);
-        let (mut next, mut sum_ms) = (None::<(Period, Step)>, 0_i64);
+        let mut next = None::<(Period, Step)>;
+        let mut sum_ms = 0_i64;
         let periods = self.periods.iter().copied().zip(steps).map(Some);
         for current in periods.rev().chain([None]) {
             let is_uncertain = current.is_some_and(|it| it.0.is_uncertain);
@@ -278,7 +281,8 @@ impl Span {
         if time_ms < self.start_ms {
             return Ok(self.after);
         }
-        let (mut low, mut high) = (self.after, self.last);
+        let mut low = self.after;
+        let mut high = self.last;
         while low < high {
             let middle = high - (high - low) / 2;
             if time_of(middle)? <= time_ms {
@@ -301,7 +305,8 @@ fn steps(periods: &[Period]) -> Vec<Step> {
     let mut steps: Vec<Step> = periods.iter().map(step).collect();
     let indexes = || (0..periods.len()).filter(|it| periods[*it].has_own_clock());
     for (index, next) in indexes().zip(indexes().skip(1)) {
-        let (first, second) = (periods[index], periods[next]);
+        let first = periods[index];
+        let second = periods[next];
         if steps[index].is_undone || !cancel_out(first, second) {
             continue;
         }
@@ -349,8 +354,10 @@ fn hidden_steps(periods: &[Period], steps: &[Step]) -> Vec<Bounds> {
 
 /// Returns the first of the `steps` that `restart` may have undone, and the step that this took.
 fn reversal(periods: &[Period], steps: &[Step], restart: Period) -> (usize, Bounds) {
-    let (mut first, mut bounds) = (periods.len(), Bounds::default());
-    let (mut undoing_ms, mut lasted_ms) = (0_i64, 0_u64);
+    let mut first = periods.len();
+    let mut bounds = Bounds::default();
+    let mut undoing_ms = 0_i64;
+    let mut lasted_ms = 0_u64;
     let mut end_ms = restart.expected_ms;
     for (index, (period, step)) in periods.iter().zip(steps).enumerate().rev() {
         lasted_ms = lasted_ms.saturating_add(end_ms.saturating_sub(period.start_ms()));

@@ -74,10 +74,8 @@ impl Log {
 
     fn select(&self, true_s: u64, is_age: bool) -> [i64; 2] {
         let time_ms = START_MS + true_s * 1000;
-        let (query, all) = (
-            TimeQuery { time_ms, is_age },
-            1..=self.times_ms.len() as i64,
-        );
+        let query = TimeQuery { time_ms, is_age };
+        let all = 1..=self.times_ms.len() as i64;
         let Ok(found) = self.history.select(query, all, self.time_of());
         [found.first, found.last]
     }
@@ -239,7 +237,8 @@ fn restart_that_undoes_a_step_never_makes_a_time_select_a_wrong_position() {
     for (name, fault) in faults {
         for skew_s in [3, -3, 60, -60, 7200, -7200] {
             for downtime_s in [5, 20, 600] {
-                let (mut log, mut written_s) = (Log::new(), vec![0]);
+                let mut log = Log::new();
+                let mut written_s = vec![0];
                 let mut write = |log: &mut Log| {
                     for after_s in [7, 30, 100] {
                         log.write(after_s);

@@ -146,7 +146,8 @@ pub(super) fn change_reply_record(reply: &ChangeReply) -> Record {
         result,
         failure,
     });
-    let (key, meta) = (Bytes::new(), Meta::default());
+    let key = Bytes::new();
+    let meta = Meta::default();
     Record { key, value, meta }
 }
 
@@ -279,7 +280,8 @@ impl TryFrom<EvaluationMessage> for Evaluation {
     type Error = DecodeError;
 
     fn try_from(message: EvaluationMessage) -> Result<Self, DecodeError> {
-        let (value, result) = (message.value, message.result);
+        let value = message.value;
+        let result = message.result;
         Ok(Evaluation {
             version: message.version,
             guard: Guard {

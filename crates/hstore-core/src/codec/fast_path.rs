@@ -300,7 +300,8 @@ mod tests {
         fn outcome_encoding_matches_prost(
             revision in prop_oneof![1..20_000_i64, 1..=i64::MAX],
         ) {
-            let (revision, result) = (Revision(revision), Ok(Reply::Put { previous: None }));
+            let revision = Revision(revision);
+            let result = Ok(Reply::Put { previous: None });
             let outcome = Outcome { revision, result };
             let message = frame::encode(&wire::Outcome::from(&outcome));
             prop_assert_eq!(encode_outcome(&outcome), Some(message.clone()));
@@ -328,7 +329,8 @@ mod tests {
             removed in 0..3_usize,
             inserted in vec(0..20_u8, 0..3),
         ) {
-            let (revision, result) = (Revision(revision), Ok(Reply::Put { previous: None }));
+            let revision = Revision(revision);
+            let result = Ok(Reply::Put { previous: None });
             let bytes = Outcome { revision, result }.encode();
             let bytes = splice(&bytes, at, removed, &inserted);
             let expected = prost_decode_outcome(bytes.clone());

@@ -131,7 +131,8 @@ impl FunctionsMessage {
             ..Functions::default()
         };
         for function in message.functions {
-            let (name, version) = (function.name, function.version);
+            let name = function.name;
+            let version = function.version;
             let module = function.module.unwrap_or_default();
             if !(1..=message.last_version).contains(&version)
                 || functions.insert(name, version, &module).is_err()

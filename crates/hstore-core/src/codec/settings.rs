@@ -73,7 +73,9 @@ fn node_from_wire(node: u64) -> Option<NodeId> {
 
 impl From<&SettingValue> for wire::SettingValue {
     fn from(value: &SettingValue) -> Self {
-        let (mut number, mut other, mut text) = (None, None, None);
+        let mut number = None;
+        let mut other = None;
+        let mut text = None;
         match value {
             SettingValue::AutoCompaction { age_ms, revisions } => {
                 (number, other) = (*age_ms, *revisions);

@@ -314,7 +314,8 @@ impl Machine {
 
     /// Removes expired leases, up to the per-command limits.
     fn expire_leases<V: View>(&mut self, view: &mut V) -> Result<Result<Reply, Refusal>, V::Fault> {
-        let (mut count, mut keys) = (0, 0);
+        let mut count = 0;
+        let mut keys = 0;
         while let Some(lease) = self.leases.first_expired() {
             let next = view
                 .attached_from(
@@ -391,7 +392,8 @@ impl Machine {
         if replace.expected_version != version {
             return Err(Refusal::TrustChanged { version });
         }
-        let (version, bytes) = (version.saturating_add(1), replace.bytes);
+        let version = version.saturating_add(1);
+        let bytes = replace.bytes;
         self.trust = TrustDocument { version, bytes };
         self.notices_version += 1;
         Ok(Reply::Trust { version })

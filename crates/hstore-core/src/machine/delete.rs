@@ -11,7 +11,8 @@ pub(super) fn delete<V: View>(
     writer: &mut Writer<'_, V>,
     request: &Delete,
 ) -> Result<Reply, V::Fault> {
-    let (mut deleted, mut previous) = (0, Vec::new());
+    let mut deleted = 0;
+    let mut previous = Vec::new();
     if !request.prev_kv
         && !request.keys.is_one()
         && let Some(deleted) = writer.try_delete_range(&request.keys)

@@ -217,7 +217,8 @@ impl IdempotencyKeys {
 /// Returns a replacement for an encoded outcome that contains a value. It is never longer.
 fn without_value(encoded: &[u8]) -> Option<Bytes> {
     let outcome = Outcome::decode_without_proposal(Bytes::copy_from_slice(encoded)).ok()?;
-    let (revision, reply) = (outcome.revision, outcome.result.ok()?);
+    let revision = outcome.revision;
+    let reply = outcome.result.ok()?;
     if !reply.has_value() {
         return None;
     }
@@ -253,7 +254,8 @@ fn summarize(reply: &Reply) -> Option<Reply> {
                 mod_revision: record.meta.mod_revision,
                 ..Meta::default()
             };
-            let (key, value) = (Bytes::new(), Bytes::new());
+            let key = Bytes::new();
+            let value = Bytes::new();
             let records = vec![Record { key, value, meta }];
             Some(Reply::Txn {
                 succeeded: false,

@@ -152,7 +152,8 @@ impl Leases {
         if leader <= self.leader {
             return;
         }
-        let (at, logged_through) = (self.now, self.logged_through);
+        let at = self.now;
+        let logged_through = self.logged_through;
         self.by_id.take_over(Takeover { at, logged_through });
         self.sweep();
         (self.leader, self.logged_through) = (leader, at);
@@ -233,7 +234,8 @@ pub(super) fn delete_keys<V: View>(writer: &mut Writer<'_, V>, lease: i64) -> us
     if Bug::LeaseKeysStay.is_enabled() {
         return 0;
     }
-    let (mut count, mut from) = (0, Some(Vec::new()));
+    let mut count = 0;
+    let mut from = Some(Vec::new());
     while let Some(start) = from {
         let page = writer.view().attached_from(lease, &start, PAGE_KEYS);
         from = page

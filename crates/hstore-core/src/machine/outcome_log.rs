@@ -119,7 +119,8 @@ impl OutcomeLog {
         let chunk = self.chunks.back_mut().expect("a chunk was started");
         // This copies the chunk only if a capture shares it.
         let mut bytes = Vec::from(std::mem::take(&mut chunk.bytes));
-        let (number, offset) = (chunk.number, bytes.len());
+        let number = chunk.number;
+        let offset = bytes.len();
         bytes.extend_from_slice(&label.key);
         bytes.extend_from_slice(&label.fingerprint);
         bytes.extend_from_slice(&label.owner.to_le_bytes());
@@ -208,7 +209,8 @@ impl OutcomeLog {
         let mut header = bytes
             .get(..CHUNK_HEADER_BYTES)?
             .strip_prefix(&[self.kind])?;
-        let (expires, number) = (LeaseTime(header.get_u64()), header.get_u64());
+        let expires = LeaseTime(header.get_u64());
+        let number = header.get_u64();
         let follows =
             |last: &Chunk| last.expires <= expires && last.number.wrapping_add(1) == number;
         if !self.chunks.back().is_none_or(follows) || u16::try_from(self.chunks.len()).is_err() {
@@ -235,7 +237,8 @@ fn prefix(key: [u8; 12]) -> u32 {
 
 /// Returns the label and the offset of each entry, or `None` if the chunk is invalid.
 fn labels(chunk: &[u8]) -> Option<Vec<(Label, u16)>> {
-    let (mut rest, mut labels) = (chunk.get(CHUNK_HEADER_BYTES..)?, Vec::new());
+    let mut rest = chunk.get(CHUNK_HEADER_BYTES..)?;
+    let mut labels = Vec::new();
     while !rest.is_empty() {
         let offset = u16::try_from(chunk.len() - rest.len()).ok()?;
         labels.push((take_entry(&mut rest)?.0, offset));

@@ -73,7 +73,8 @@ impl Machine {
     /// Makes the skip of [`Machine::into_new_cluster`] lead to `end`, if that is later. Nothing may
     /// have been applied since.
     pub fn extend_skip(&mut self, end: Revision) {
-        let (start, end) = (self.revision, end.max(self.revision));
+        let start = self.revision;
+        let end = end.max(self.revision);
         if let Some(gap) = self.gaps.0.last_mut().filter(|gap| gap.end == start) {
             gap.end = end;
             self.revision = end;
@@ -109,7 +110,8 @@ impl Machine {
     /// compacts the history and keeps the trust document, so that client credentials stay valid.
     #[must_use]
     pub fn into_recovered_cluster(self, bump: u64) -> Option<Machine> {
-        let (auth, trust) = (self.auth.clone(), self.trust.clone());
+        let auth = self.auth.clone();
+        let trust = self.trust.clone();
         let mut topology = Arc::clone(&self.topology);
         Arc::make_mut(&mut topology).retain_members(|_all| false);
         let machine = self.into_new_cluster(bump, true)?;
@@ -170,7 +172,8 @@ impl Machine {
 
     /// Adds a named option to the initial state of a new cluster.
     pub fn set_initial_option(&mut self, name: &str, value: String) {
-        let (name, value) = (name.to_owned(), Some(value));
+        let name = name.to_owned();
+        let value = Some(value);
         Arc::make_mut(&mut self.settings).set_initial_option(SetOption { name, value });
     }
 

@@ -153,14 +153,16 @@ impl Sessions {
 
     /// Returns whether the request may have run in the client's session without an owner.
     pub(super) fn ran_without_owner(&self, request: RequestId) -> bool {
-        let (client, owner) = (request.client, None);
+        let client = request.client;
+        let owner = None;
         let session = self.by_key.get(&SessionKey { client, owner });
         session.is_some_and(|session| session.may_have_executed(request.sequence))
     }
 
     /// Returns whether the request may have run in a session of the client that has an owner.
     pub(super) fn ran_with_owner(&self, request: RequestId) -> bool {
-        let (client, owner) = (request.client, None);
+        let client = request.client;
+        let owner = None;
         let sessions = self.by_key.range(SessionKey { client, owner }..);
         let mut sessions = sessions.take_while(|(key, _)| key.client == client);
         sessions.any(|(key, session)| {
@@ -170,7 +172,8 @@ impl Sessions {
 
     /// Returns the encoded outcome of a request, in any session of its client.
     pub(super) fn cached(&self, request: RequestId) -> Option<&Bytes> {
-        let (client, owner) = (request.client, None);
+        let client = request.client;
+        let owner = None;
         let sessions = self.by_key.range(SessionKey { client, owner }..);
         let mut sessions = sessions.take_while(|(key, _)| key.client == client);
         sessions.find_map(|(_, session)| session.outcomes.get(&request.sequence))
@@ -252,7 +255,8 @@ impl Sessions {
     fn pass_on(&mut self, evicted: &SessionKey, session: &Session) {
         let last = session.outcomes.keys().next_back();
         let end = last.map_or(session.acknowledged_below, |last| last.saturating_add(1));
-        let (client, owner) = (evicted.client, None);
+        let client = evicted.client;
+        let owner = None;
         let others = self.by_key.range_mut(SessionKey { client, owner }..);
         for (key, other) in others.take_while(|(key, _)| key.client == client) {
             if key.owner.is_none() || evicted.owner.is_none() {

@@ -232,14 +232,16 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
     let known = format_version(ClusterVersion::SUPPORTED) | flags;
     let (format, state) = frame::decode_up_to::<wire::State>(bytes, known)?;
     let format = format - flags;
-    let (revision, compacted) = (Revision(state.revision), Revision(state.compacted));
+    let revision = Revision(state.revision);
+    let compacted = Revision(state.compacted);
     if revision < Revision::EMPTY || compacted < Revision(0) || compacted > revision {
         return Err(DecodeError::Malformed("invalid revisions"));
     }
     let mut sessions = Sessions::default();
     sessions.evicted_up_to = state.evicted_up_to.map(LogIndex);
     for session in state.sessions {
-        let (client, owner) = (session.client, session.owner.as_deref().map(Arc::from));
+        let client = session.client;
+        let owner = session.owner.as_deref().map(Arc::from);
         let session = session_from_wire(session)?;
         sessions
             .restore(SessionKey { client, owner }, session)
@@ -338,7 +340,8 @@ fn leases_from_wire(
         if duplicate || lease.id == 0 || lease.ttl <= 0 {
             return Err(DecodeError::Malformed("invalid lease"));
         }
-        let (ttl, ends) = (lease.ttl, LeaseTime(lease.expires_at));
+        let ttl = lease.ttl;
+        let ends = LeaseTime(lease.expires_at);
         let mut decoded = Lease::new(LeaseState { ttl, ends }, NonZeroU64::new(lease.owner));
         decoded.has_window = lease.has_window;
         all.insert(lease.id, decoded);
@@ -358,7 +361,8 @@ fn nodes_from_wire(
         ..NodeIds::default()
     };
     for entry in allocated {
-        let (incarnation, node) = (Incarnation(entry.incarnation), NodeId(entry.node));
+        let incarnation = Incarnation(entry.incarnation);
+        let node = NodeId(entry.node);
         let duplicate = nodes.by_incarnation.insert(incarnation, node).is_some();
         if duplicate || node > last {
             return Err(DecodeError::Malformed("invalid node ID"));

@@ -69,10 +69,8 @@ pub fn read_txn<V: View>(
     if let Err(refusal) = PermissionChecker::new(view, auth, principal).txn(request) {
         return Ok(Err(refusal.into()));
     }
-    let (leases, mut prepared) = (
-        Leases::default(),
-        PreparedTxn::new(request.clone(), readable.current),
-    );
+    let leases = Leases::default();
+    let mut prepared = PreparedTxn::new(request.clone(), readable.current);
     prepared.defers_ranges = true;
     let mut writer = Writer::new(view, &leases, readable.current, true);
     let mut result = txn(&mut writer, readable, prepared)?;
@@ -180,7 +178,8 @@ impl Plan {
 
     /// The index has no value sizes, so this loads the values, one at a time.
     fn copies_too_much<V: View>(&self, writer: &Writer<'_, V>) -> Result<bool, V::Fault> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         self.collect_copied(&mut keys);
         // A single value is bounded by the request that wrote it.
         if keys.len() < 2 {

@@ -32,7 +32,8 @@ impl Machine {
         if !command.is_deduplicated() {
             return Ok(self.respond(Err(Refusal::Malformed)));
         }
-        let (key, now) = (options.idempotency_key, self.leases.now);
+        let key = options.idempotency_key;
+        let now = self.leases.now;
         if let Some(earlier) = key.and_then(|key| self.sessions.cached(key.earlier?)) {
             let outcome = Outcome::decode_without_proposal(earlier.clone());
             return Ok(outcome.unwrap_or_else(|_| self.respond(Err(Refusal::OutcomeForgotten))));
@@ -82,7 +83,8 @@ impl Machine {
                 put.lease
             }
         };
-        let (revision, replaced) = (self.revision, self.leases.by_id.get(lease));
+        let revision = self.revision;
+        let replaced = self.leases.by_id.get(lease);
         self.leases.remove(lease);
         let allowed = self.alarms.check(&command);
         let granted = allowed.and_then(|()| self.grant_lease(principal, GrantLease { lease, ttl }));

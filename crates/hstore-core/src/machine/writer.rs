@@ -178,7 +178,8 @@ impl<'v, V: View> Writer<'v, V> {
 
     /// Deletes all of `keys` at once if the store can, and returns their number.
     pub(super) fn try_delete_range(&mut self, keys: &KeyRange) -> Option<u64> {
-        let (revision, sub) = (self.revision, self.written);
+        let revision = self.revision;
+        let sub = self.written;
         self.written = self
             .view
             .delete_range(keys, Position { revision, sub })?
@@ -202,7 +203,8 @@ impl<'v, V: View> Writer<'v, V> {
         if Bug::TxnTakesTwoRevisions.is_enabled() && self.written > 0 {
             self.revision.0 += 1;
         }
-        let (mod_revision, sub) = (self.revision, self.written);
+        let mod_revision = self.revision;
+        let sub = self.written;
         self.view.append(key, value, |current| Meta {
             mod_revision,
             sub,

@@ -60,7 +60,8 @@ impl Settings {
 
     /// Returns the node's own setting, falling back to the cluster-wide one.
     pub fn effective(&self, node: NodeId, key: SettingKey) -> Option<&Setting> {
-        let (per_node, cluster_wide) = (self.get(Some(node), key), self.get(None, key));
+        let per_node = self.get(Some(node), key);
+        let cluster_wide = self.get(None, key);
         if Bug::SettingsOfNodeOverruled.is_enabled() {
             return cluster_wide.or(per_node);
         }
@@ -143,7 +144,8 @@ impl Settings {
 
     /// Checks the invariants that span multiple values.
     fn check_invariants(&self) -> Result<(), Refusal> {
-        let (mut names, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for (node, setting) in self.iter() {
             if let SettingValue::Name(name) = &setting.value
                 && !names.insert(name)

@@ -15,12 +15,14 @@ use crate::golden;
 use crate::options::change_options;
 
 fn call(query: Query) -> Proposal {
-    let (name, argument) = ("f".to_owned(), bytes("argument"));
+    let name = "f".to_owned();
+    let argument = bytes("argument");
     change(Function::User { name, argument }, query)
 }
 
 fn proposals() -> Vec<(&'static str, Proposal)> {
-    let (min, max) = (Some(0), Some(i64::MAX));
+    let min = Some(0);
+    let max = Some(i64::MAX);
     let bounded = Function::Increment {
         delta: -1,
         min,
@@ -31,7 +33,8 @@ fn proposals() -> Vec<(&'static str, Proposal)> {
         proposal.with(|p| p.principal = Principal::Node)
     };
     let with_effect = |effect| evaluated(Some(run(2, 0, "").with(|it| it.effect = effect)));
-    let (value, result) = (None, Some(bytes("")));
+    let value = None;
+    let result = Some(bytes(""));
     let cache = SettingChange::set(None, SettingValue::CacheBytes(1 << 30));
     vec![
         ("increment", change(increment(1), Query::NewValue)),

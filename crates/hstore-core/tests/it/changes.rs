@@ -41,7 +41,8 @@ pub(crate) fn new_value(old: Option<&str>, function: Function) -> Result<String,
 fn counters_are_decimal_and_fail_instead_of_wrapping() {
     use FailureKind::{OutOfBounds, Overflow, WrongType};
     let bounded = |delta| {
-        let (min, max) = (Some(0), Some(10));
+        let min = Some(0);
+        let max = Some(10);
         Function::Increment { delta, min, max }
     };
     for (old, function, expected) in [

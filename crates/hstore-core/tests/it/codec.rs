@@ -240,7 +240,8 @@ fn batch_encoding_is_stable() {
         (Some(TimeStatus::Stepped), b"\x04\x01"),
         (Some(TimeStatus::Uncertain), b"\x04\x02"),
     ] {
-        let (mut timed, time) = (bytes::BytesMut::new(), WallTime { ms: 1000, status });
+        let mut timed = bytes::BytesMut::new();
+        let time = WallTime { ms: 1000, status };
         batch.encode_at(Some(time), &mut timed);
         assert_eq!(timed, [start, b"\xe8\x07", &batch.encode()[1..]].concat());
         assert_eq!(Batch::times(&timed), Some((time, batch.time)));
@@ -429,7 +430,8 @@ fn decoded_byte_strings_are_slices_of_the_input() {
     let Command::Put(put) = proposal.command else {
         panic!("expected a put");
     };
-    let (inner, outer) = (put.value.as_ptr_range(), entry.as_ptr_range());
+    let inner = put.value.as_ptr_range();
+    let outer = entry.as_ptr_range();
     assert!(outer.start <= inner.start && inner.end <= outer.end);
 }
 

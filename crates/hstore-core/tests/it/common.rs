@@ -120,7 +120,8 @@ impl Store {
 
     /// Returns a principal authenticated at the current auth revision.
     pub(crate) fn user(&self, name: &str) -> Principal {
-        let (name, revision) = (name.into(), self.machine.auth().revision());
+        let name = name.into();
+        let revision = self.machine.auth().revision();
         Principal::User(Identity { name, revision })
     }
 }
@@ -180,7 +181,8 @@ pub(crate) fn one(key: &str) -> KeyRange {
 }
 
 pub(crate) fn span(start: &str, end: &str) -> KeyRange {
-    let (start, end) = (bytes(start), bytes(end));
+    let start = bytes(start);
+    let end = bytes(end);
     KeyRange::Span { start, end }
 }
 
@@ -208,7 +210,8 @@ pub(crate) fn change(function: Function, query: Query) -> Proposal {
 }
 
 pub(crate) fn increment(delta: i64) -> Function {
-    let (min, max) = (None, None);
+    let min = None;
+    let max = None;
     Function::Increment { delta, min, max }
 }
 
@@ -336,12 +339,14 @@ pub(crate) fn enable_auth(key_byte: u8) -> AuthCommand {
 }
 
 pub(crate) fn user_add(name: &str, hash: Option<&str>) -> AuthCommand {
-    let (name, password) = (name.into(), hash.map(PasswordHash::new));
+    let name = name.into();
+    let password = hash.map(PasswordHash::new);
     AuthCommand::UserAdd { name, password }
 }
 
 pub(crate) fn user_password(name: &str, hash: &str) -> AuthCommand {
-    let (name, password) = (name.into(), PasswordHash::new(hash));
+    let name = name.into();
+    let password = PasswordHash::new(hash);
     AuthCommand::UserPassword { name, password }
 }
 
@@ -358,17 +363,20 @@ pub(crate) fn role_delete(name: &str) -> AuthCommand {
 }
 
 pub(crate) fn grant_role(user: &str, role: &str) -> AuthCommand {
-    let (user, role) = (user.into(), role.into());
+    let user = user.into();
+    let role = role.into();
     AuthCommand::GrantRole { user, role }
 }
 
 pub(crate) fn revoke_role(user: &str, role: &str) -> AuthCommand {
-    let (user, role) = (user.into(), role.into());
+    let user = user.into();
+    let role = role.into();
     AuthCommand::RevokeRole { user, role }
 }
 
 pub(crate) fn grant(role: &str, access: Access, keys: KeyRange) -> AuthCommand {
-    let (role, permission) = (role.into(), Permission { keys, access });
+    let role = role.into();
+    let permission = Permission { keys, access };
     AuthCommand::GrantPermission { role, permission }
 }
 

@@ -64,7 +64,8 @@ fn request_id_belongs_to_its_user() {
 fn renewal_needs_write_permission_on_the_keys_of_the_lease() {
     for version in [2, 3] {
         let mut store = store_at(version);
-        let (owner, reader) = (store.user("both"), store.user("read"));
+        let owner = store.user("both");
+        let reader = store.user("read");
         store.run_as(&owner, grant_lease(1, 60)).unwrap();
         store
             .run_as(&owner, Command::Put(leased_put("k", 1)))
@@ -79,7 +80,8 @@ fn renewal_needs_write_permission_on_the_keys_of_the_lease() {
 fn only_listed_credentials_are_accepted() {
     let mut store = store_at(3);
     for id in [1, 2] {
-        let (user, credential) = ("both".into(), Credential::new(id, 0, 100, id));
+        let user = "both".into();
+        let credential = Credential::new(id, 0, 100, id);
         store.credentials(CredentialsCommand::Add { user, credential });
     }
     store.restart();
@@ -110,7 +112,8 @@ fn certificate_from_before_the_upgrade_works_until_it_is_revoked() {
 #[test]
 fn rotation_refuses_proposals_of_earlier_logins() {
     let mut store = store_at(3);
-    let (before, key) = (store.user("both"), TokenKey([9; 32]));
+    let before = store.user("both");
+    let key = TokenKey([9; 32]);
     store.credentials(CredentialsCommand::RotateKey { key });
     store.restart();
     assert_eq!(store.machine.auth().token_key(), Some(key));
@@ -200,7 +203,8 @@ fn retry_across_the_upgrade_or_by_a_recreated_user_gets_no_result_and_does_not_r
 #[test]
 fn new_password_ends_generated_ones_and_a_restore_ends_certificates() {
     let mut store = store_at(3);
-    let (user, mut credential) = ("both".into(), Credential::new(1, 0, 100, 1));
+    let user = "both".into();
+    let mut credential = Credential::new(1, 0, 100, 1);
     credential.password = Some(hstore_core::auth::PasswordDigest::new([5; 32]));
     store.credentials(CredentialsCommand::Add { user, credential });
     store.put_with(Proof::CredentialPassword(1)).unwrap();

@@ -30,8 +30,10 @@ pub(crate) fn evaluated(evaluation: Option<Evaluation>) -> Proposal {
 
 /// Returns a run of version 1 of the function that read `revision` and writes `value`.
 pub(crate) fn run(revision: i64, writes: u32, value: &str) -> Evaluation {
-    let (value, result) = (Some(bytes(value)), None);
-    let (revision, chain) = (Revision(revision), 7);
+    let value = Some(bytes(value));
+    let result = None;
+    let revision = Revision(revision);
+    let chain = 7;
     Evaluation {
         version: 1,
         guard: Guard {
@@ -101,7 +103,8 @@ fn call_cannot_follow_a_skipped_call_or_another_chain() {
 #[test]
 fn failure_and_read_only_result_are_guarded_too() {
     let failure = ChangeFailure::new(FailureKind::Rejected, "no");
-    let (value, result) = (None, Some(bytes("0")));
+    let value = None;
+    let result = Some(bytes("0"));
     for (effect, expected) in [
         (Err(failure.clone()), ChangeReply::Failed(failure)),
         (Ok(Effect { value, result }), done(false, Some("0"))),

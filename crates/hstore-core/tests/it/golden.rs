@@ -65,7 +65,8 @@ pub(crate) fn assert_rejects_bad_frames<T: PartialEq + Debug>(encoded: &Bytes, d
     assert!(matches!(padded, Err(DecodeError::Malformed(_))));
     let with_version = |version: u8| decode([&[version], &encoded[1..]].concat().into());
     assert!(matches!(with_version(0), Err(DecodeError::Malformed(_))));
-    let (found, known) = (encoded[0] + 1, encoded[0]);
+    let found = encoded[0] + 1;
+    let known = encoded[0];
     let too_new = DecodeError::TooNew { found, known };
     assert_eq!(with_version(found), Err(too_new));
 }

@@ -210,7 +210,8 @@ fn lease_state_is_bounded_and_round_trips() {
 
 #[test]
 fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
-    let (ttl, ends) = (5, LeaseTime(5000));
+    let ttl = 5;
+    let ends = LeaseTime(5000);
     let leases = (1..=200_001).map(|id| (id, LeaseState { ttl, ends }));
     let machine = Machine::from_import(Revision(1), LeaseTime(0), leases).unwrap();
     assert_eq!(machine.cluster_version(), ClusterVersion::LIMITS);

@@ -218,7 +218,8 @@ fn comparisons_match_etcd() {
 #[test]
 fn one_failed_comparison_selects_else_branch() {
     let mut store = Store::default();
-    let (holds, fails) = (version_is(one("a"), 0), version_is(one("a"), 1));
+    let holds = version_is(one("a"), 0);
+    let fails = version_is(one("a"), 1);
     assert!(!store.succeeds(record_branch("a", vec![holds, fails])));
     assert_eq!(store.value("a"), Some(bytes("else")));
 }
@@ -261,7 +262,8 @@ fn rejected_txn_changes_nothing() {
     store.put("a", "1");
     store.put("a", "2");
     store.run(compact(3)).unwrap();
-    let (compacted, current) = (Revision(3), Revision(3));
+    let compacted = Revision(3);
+    let current = Revision(3);
     let keep_value = Operation::Put(put("x", "").with(|p| p.ignore_value = true));
     let cases = [
         (read_at(2), Refusal::Compacted { compacted }),

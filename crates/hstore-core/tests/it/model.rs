@@ -360,7 +360,8 @@ proptest! {
     ) {
         let mut model = Model::new();
         // Both apply the same commands, but `copy` restarts before each one.
-        let (mut store, mut copy) = (Store::default(), Store::default());
+        let mut store = Store::default();
+        let mut copy = Store::default();
         let mut index = 1;
         for command in commands {
             if validate_command(&command, &Limits::default()).is_err() {
@@ -379,7 +380,8 @@ proptest! {
             prop_assert_eq!(applied, expected);
             prop_assert_eq!(store.machine.state_hash(), copy.machine.state_hash());
             prop_assert_ne!(store.machine.state_hash(), hash);
-            let (revision, compacted) = (store.machine.revision(), store.machine.compacted());
+            let revision = store.machine.revision();
+            let compacted = store.machine.compacted();
             prop_assert_eq!((revision.0, compacted.0), (model.revision(), model.compacted));
             for range in &ranges {
                 let read = machine::read(&store.view, store.machine.readable(), range);

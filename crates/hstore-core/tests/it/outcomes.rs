@@ -24,7 +24,8 @@ impl Store {
     /// Applies a proposal, and checks that the node that forwarded it decodes the same outcome.
     fn submit_forwarded(&mut self, proposal: &Proposal) -> Outcome {
         self.index += 1;
-        let (index, proposal) = (LogIndex(self.index), proposal.encode());
+        let index = LogIndex(self.index);
+        let proposal = proposal.encode();
         let Ok(outcome) = self.machine.apply(&mut self.view, index, &proposal);
         let encoded = outcome.encode();
         assert_eq!(Outcome::decode(encoded, &proposal), Ok(outcome.clone()));

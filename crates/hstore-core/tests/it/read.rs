@@ -71,7 +71,8 @@ fn store() -> (CountingView, Revision) {
         store.put(key, value);
     }
     store.run(delete(one("d"), false)).unwrap();
-    let (view, fetched) = (store.view, Cell::new(0));
+    let view = store.view;
+    let fetched = Cell::new(0);
     (CountingView { view, fetched }, store.machine.revision())
 }
 
@@ -181,7 +182,8 @@ fn filters_apply_before_limit_and_do_not_affect_count() {
 
 #[test]
 fn compacted_and_future_revisions_are_rejected() {
-    let (compacted, current) = (COMPACTED, Revision(9));
+    let compacted = COMPACTED;
+    let current = Revision(9);
     assert_eq!(read(&at(3)).0, Err(Refusal::Compacted { compacted }));
     assert_eq!(read(&at(10)).0, Err(Refusal::FutureRevision { current }));
     assert!(read(&at(9)).0.is_ok());

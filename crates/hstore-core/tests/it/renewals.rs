@@ -13,7 +13,8 @@ use crate::golden;
 const LEASE: i64 = 7;
 
 fn leader(term: u64) -> LeaderId {
-    let (term, node) = (Term(term), NodeId(1));
+    let term = Term(term);
+    let node = NodeId(1);
     LeaderId { term, node }
 }
 
@@ -183,7 +184,8 @@ fn takeovers_of_many_leases_have_the_same_effect_with_and_without_restarts() {
         running.run(Command::RenewLease { lease: id(n) }).unwrap();
     }
     running.extend_when(8, log_renewals(1, 8, None));
-    let (copy, encoded) = (running.machine.copy_state(), running.machine.encode_state());
+    let copy = running.machine.copy_state();
+    let encoded = running.machine.encode_state();
     let end = |n: i64| secs(ttl(n).unsigned_abs() + if ttl(n) > 16 { 9 } else { 0 });
 
     let mut restarted = running.clone();

@@ -22,7 +22,8 @@ fn proposals(store: &Store) -> Vec<Proposal> {
         expected_version: store.machine.trust().version,
         bytes: bytes("document"),
     }));
-    let (term, node) = (Term(store.index), NodeId(1));
+    let term = Term(store.index);
+    let node = NodeId(1);
     let leader = LeaderId { term, node };
     vec![
         set_function("f", Some(bytes("module"))),
@@ -59,7 +60,8 @@ impl Store {
 
 #[test]
 fn log_replays_to_the_state_of_the_release_that_wrote_it() {
-    let (mut store, node) = (Store::default(), &Principal::Node);
+    let mut store = Store::default();
+    let node = &Principal::Node;
     store.machine.raise_cluster_version(ClusterVersion(2));
     store.put("k", "0");
     let mut lines = vec![

@@ -235,7 +235,8 @@ fn state_with_full_sessions_and_leases_stays_within_size_limit() {
         store.submit(index, id, overwrite(60 * 1024));
     }
     store.machine.advance(LeaseTime(1 << 60));
-    let (term, node) = (Term(1), NodeId(1));
+    let term = Term(1);
+    let node = NodeId(1);
     let takeover = Command::TakeOverLeases(LeaderId { term, node });
     store.apply_at(index + 1, &proposal(takeover));
     for lease in i64::MIN..i64::MIN + LEASES_MAX {

@@ -47,7 +47,8 @@ fn document_is_replaced_only_at_the_expected_version() {
 
 #[test]
 fn oversized_document_is_refused() {
-    let (mut store, largest) = (Store::default(), "x".repeat(TRUST_BYTES_MAX));
+    let mut store = Store::default();
+    let largest = "x".repeat(TRUST_BYTES_MAX);
     assert_eq!(store.replace_trust(0, &largest), Ok(1));
     let refused = store.replace_trust(1, &(largest + "x"));
     assert_eq!(refused, Err(Refusal::Malformed));
@@ -59,7 +60,8 @@ fn replacement_requires_root_and_ignores_alarms() {
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
         store.run(raise(kind, 1, true)).unwrap();
     }
-    let (root, other) = (user_add("root", None), user_add("other", None));
+    let root = user_add("root", None);
+    let other = user_add("other", None);
     for command in [root, other, grant_role("root", "root"), enable_auth(1)] {
         store.run(Command::Auth(command)).unwrap();
     }

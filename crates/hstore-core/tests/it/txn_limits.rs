@@ -94,7 +94,8 @@ fn transaction_stops_scanning_at_the_limit() {
 #[test]
 fn large_reply_is_hashed_by_its_records_and_not_run_again() {
     let hashes = [2, 3].map(|version| {
-        let (mut store, read) = (store_at(2), || then([range_op(from("k"))]));
+        let mut store = store_at(2);
+        let read = || then([range_op(from("k"))]);
         store.machine.raise_cluster_version(ClusterVersion(version));
         apply(&mut store, 20, 1, read()).unwrap();
         assert_eq!(

@@ -21,7 +21,8 @@ fn long(len: usize) -> String {
 #[test]
 fn put_requires_nonempty_key_within_size_limit() {
     let limits = Limits::default();
-    let (limit, bytes) = (limits.key_bytes_max, limits.key_bytes_max + 1);
+    let limit = limits.key_bytes_max;
+    let bytes = limits.key_bytes_max + 1;
     let check = |len| validate::put(&put(&long(len), "value"), &limits);
     assert_eq!(check(1), Ok(()));
     assert_eq!(check(limit), Ok(()));
@@ -223,7 +224,8 @@ fn every_command_is_validated() {
 
 #[test]
 fn violation_codes_are_not_applied_and_not_retryable() {
-    let (bytes, limit) = (2, 1);
+    let bytes = 2;
+    let limit = 1;
     let cases = [
         (Violation::AddressTooLong { limit }, InvalidArgument),
         (Violation::NoAddress, InvalidArgument),

@@ -51,10 +51,8 @@ fn set_if(key: &str, version: i64) -> Command {
 impl Store {
     fn send_as(&mut self, principal: Principal, command: Command) -> Outcome {
         self.index += 1;
-        let (index, bytes) = (
-            LogIndex(self.index),
-            Proposal::new(principal, command).encode(),
-        );
+        let index = LogIndex(self.index);
+        let bytes = Proposal::new(principal, command).encode();
         let Ok(outcome) = self.machine.apply(&mut self.view, index, &bytes);
         assert_eq!(Outcome::decode(outcome.encode(), &bytes).unwrap(), outcome);
         outcome
@@ -197,7 +195,8 @@ fn fill(store: &mut Store, chunks_len: usize) {
     let mut chunks = store.machine.state_chunks();
     let (header, entries) = chunks[0].split_at(CHUNK_HEADER_BYTES);
     let entry = [&[0; 16], &entries[16..20], &[0xea, 0x07], &[0; 1002]].concat();
-    let (start, entries) = (header[..9].to_vec(), entry.repeat(64));
+    let start = header[..9].to_vec();
+    let entries = entry.repeat(64);
     for number in chunks.len() as u64..chunks_len as u64 {
         chunks.push(
             [&start[..], &number.to_be_bytes(), &entries]
@@ -334,7 +333,8 @@ fn encodings_are_stable() {
     let mut store = store();
     store.enable_users();
     let key = IdempotencyKey::new(b"a", &[b"request"]).or_request(request(1, 2));
-    let (name, argument) = ("f".to_owned(), Bytes::new());
+    let name = "f".to_owned();
+    let argument = Bytes::new();
     let user_call = call(Function::User { name, argument });
     let mut lines = Vec::new();
     for (label, command) in [
@@ -380,7 +380,8 @@ fn cost_of_600_000_keys() {
         let mut words = status.split_whitespace().skip_while(|it| *it != "RssAnon:");
         words.nth(1).unwrap().parse::<u64>().unwrap()
     };
-    let (mut store, before) = (store(), resident_kib());
+    let mut store = store();
+    let before = resident_kib();
     store.machine = store.machine.into_new_cluster(10_000_000, false).unwrap();
     for time in 0..600_000 {
         store.machine.advance(LeaseTime(time));
@@ -389,11 +390,10 @@ fn cost_of_600_000_keys() {
     }
     println!("memory: {} KiB", resident_kib() - before);
     assert_eq!(store.send("0", 0, set("v")).revision.0, 10_000_002);
-    let (machine, start) = (&mut store.machine, std::time::Instant::now());
-    let (rest, chunks) = (
-        machine.encode_state_without_chunks(),
-        machine.state_chunks(),
-    );
+    let machine = &mut store.machine;
+    let start = std::time::Instant::now();
+    let rest = machine.encode_state_without_chunks();
+    let chunks = machine.state_chunks();
     println!(
         "capture: {:?}, {} bytes and {} chunks",
         start.elapsed(),

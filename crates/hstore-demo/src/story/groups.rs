@@ -15,7 +15,8 @@ const PLACEHOLDERS: [(&str, Group); 6] = [
 
 /// Returns the members of `group` in a cluster of `nodes` nodes, in ascending order.
 pub(super) fn resolve(group: Group, leader: u8, nodes: u8) -> Vec<u8> {
-    let (minority, quorum) = ((nodes - 1) / 2, nodes / 2 + 1);
+    let minority = (nodes - 1) / 2;
+    let quorum = nodes / 2 + 1;
     // Positions on a ring of all nodes that starts at the leader.
     let positions = match group {
         Group::Leader => 0..1,

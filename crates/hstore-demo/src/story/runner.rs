@@ -235,7 +235,8 @@ impl StoryRunner<'_> {
                 Ok(format!("{count} more writes were acknowledged"))
             }
             Until::NoWritesMs(required) => {
-                let (started_at, required) = (Instant::now(), Duration::from_millis(required));
+                let started_at = Instant::now();
+                let required = Duration::from_millis(required);
                 let progress = self.recorder.progress();
                 loop {
                     let idle = progress.borrow().last_ack.max(started_at).elapsed();
@@ -260,7 +261,8 @@ impl StoryRunner<'_> {
                 ))
             }
             Until::Healthy => {
-                let (mut view, min_round) = (self.cluster.view(), self.cluster.next_round());
+                let mut view = self.cluster.view();
+                let min_round = self.cluster.next_round();
                 let view = view.wait_for(|view| view.round >= min_round && view.is_healthy());
                 let view = view.await;
                 let leader = view.map_err(on_close)?.leader().unwrap_or(0);

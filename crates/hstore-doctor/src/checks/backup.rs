@@ -14,7 +14,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let Some(backup) = facts.backup() else {
         return;
     };
-    let (target, age) = (&backup.target, text::duration(backup.age_ms));
+    let target = &backup.target;
+    let age = text::duration(backup.age_ms);
     if let Some(error) = &backup.error {
         let message = format!("the backup is failing: {error}");
         let help = "repair the location, or choose another: hstore-server config set backup \

@@ -150,7 +150,8 @@ fn check_voter_count(voters: usize, spare: usize, findings: &mut Vec<Finding>) {
         1 => "a single voter cannot tolerate any failure".to_owned(),
         2 => "2 voters tolerate no failure, the same as 1".to_owned(),
         4.. if voters.is_multiple_of(2) => {
-            let (failures, fewer) = (text::count(spare as u64, "failure"), voters - 1);
+            let failures = text::count(spare as u64, "failure");
+            let fewer = voters - 1;
             format!("{voters} voters tolerate {failures}, the same as {fewer}")
         }
         _ => return,
@@ -168,7 +169,8 @@ fn host(node: &NodeFacts) -> &str {
 
 /// Reports a node that does not respond, with the likely cause.
 fn check_reachability(facts: &Facts, node: &NodeFacts, findings: &mut Vec<Finding>) {
-    let (name, address) = (&node.name, &node.address);
+    let name = &node.name;
+    let address = &node.address;
     let cluster = facts.cluster_flag();
     // Neither a member list nor the registry knows a node that is named after its address.
     let restart = if name == address {
@@ -354,7 +356,8 @@ fn check_lag(facts: &Facts, findings: &mut Vec<Finding>) {
         if let Some(finding) = slow_link::find(facts, &nodes::name(row)) {
             findings.push(finding);
         } else if MemberHealth::of(cluster, row) == MemberHealth::Behind && !is_explained {
-            let (name, behind) = (nodes::name(row), row.lag);
+            let name = nodes::name(row);
+            let behind = row.lag;
             let message = format!(
                 "{name} is {behind} entries behind: its disk, CPU or network is slower than that \
                  of the other nodes"

@@ -25,7 +25,9 @@ const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 
 /// Checks a node's host report and runtime statistics.
 pub(super) fn check_node(node: &NodeFacts, findings: &mut Vec<Finding>) {
-    let (name, report, stats) = (&node.name, node.host_report(), node.stats());
+    let name = &node.name;
+    let report = node.host_report();
+    let stats = node.stats();
     if let Some(disk) = report.and_then(|report| report.disk.as_ref()) {
         let store_bytes = stats.map_or(0, |stats| stats.engine_bytes);
         findings.extend(check_sync(name, "its disk", disk));
@@ -84,7 +86,8 @@ fn check_free_space(name: &str, disk: &DiskExamination, store_bytes: u64) -> Opt
     // Garbage and the log for a lagging follower grow with the store.
     let required = FREE_BYTES_MIN.max(store_bytes / 4);
     (disk.free_bytes < required).then(|| {
-        let (free, required) = (text::size(disk.free_bytes), text::size(required));
+        let free = text::size(disk.free_bytes);
+        let required = text::size(required);
         let message = format!(
             "{name}: {free} of disk space is free, but {required} is needed; the cluster rejects \
              writes when no majority has room"

@@ -6,7 +6,8 @@ use crate::{Code, Finding, NodeFacts};
 pub(super) fn check(node: &NodeFacts, findings: &mut Vec<Finding>) {
     let name = node.name.as_str();
     for damage in node.scrub.iter().flat_map(|scrub| &scrub.damage) {
-        let (description, action) = (&damage.description, &damage.action);
+        let description = &damage.description;
+        let action = &damage.action;
         findings.push(if damage.component == "member" {
             let message =
                 format!("{name} replaced itself within the last day: {description} ({action})");

@@ -31,10 +31,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 pub(super) fn handshake_failed(name: &str, error: &Error) -> Finding {
     let reason = &error.to_string();
     let (cause, remedy) = reason.rsplit_once(". ").unwrap_or((reason, "see its log"));
-    let (message, help) = (
-        format!("cannot connect to {cause}"),
-        text::lowercase_first(remedy),
-    );
+    let message = format!("cannot connect to {cause}");
+    let help = text::lowercase_first(remedy);
     if let Some(code) = validity_problem(error) {
         Outage.finding(code, &[name], message, help)
     } else {
@@ -95,7 +93,8 @@ fn check_certificates(facts: &Facts, findings: &mut Vec<Finding>) {
 
 /// Reports a certificate of `nodes` that is not valid at `now_s`, or expires soon.
 pub fn expiry(info: &CertificateInfo, nodes: &[&str], now_s: i64) -> Option<Finding> {
-    let (names, file) = (nodes.join(", "), &info.file);
+    let names = nodes.join(", ");
+    let file = &info.file;
     if info.valid_from_s > now_s.saturating_add(ISSUE_MARGIN_S) {
         let wait = text::duration(info.valid_from_s.abs_diff(now_s).saturating_mul(1000));
         let role = info.role.replace("ca", "CA");
@@ -221,7 +220,8 @@ fn check_clusters(facts: &Facts, findings: &mut Vec<Finding>) {
         .iter()
         .filter(|node| !node.foreign_seeds.is_empty())
     {
-        let (name, seeds) = (&node.name, node.foreign_seeds.join("; "));
+        let name = &node.name;
+        let seeds = node.foreign_seeds.join("; ");
         let message =
             format!("{name} has seeds or former members that belong to another cluster: {seeds}");
         findings.push(Outage.finding(Code::SeveralClusters, &[name], message, SPLIT_HELP));

@@ -8,7 +8,8 @@ const TOPIC: &str = "slow link to ";
 
 /// Describes a member that cannot catch up, from the two rates in bytes per second.
 pub fn problem(name: &str, written: u64, received: u64) -> String {
-    let (written, received) = (text::size(written), text::size(received));
+    let written = text::size(written);
+    let received = text::size(received);
     format!("{TOPIC}{name}: clients write {written}/s, but it receives only {received}/s")
 }
 

@@ -18,7 +18,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let Some(takeover) = &node.takeover else {
             continue;
         };
-        let (name, help) = (&node.name, &takeover.next_step);
+        let name = &node.name;
+        let help = &takeover.next_step;
         if let Some(problem) = &takeover.problem {
             merge(
                 findings,

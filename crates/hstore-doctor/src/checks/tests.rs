@@ -16,7 +16,8 @@ fn healthy_node(id: u64) -> NodeFacts {
     let mut node = NodeFacts::from_member(&member(id, 'F'));
     node.view.insert(cluster("LFF")).node_id = id;
     node.rtts = vec![Duration::from_micros(400)];
-    let (ahead_us, error_us) = (20, 200);
+    let ahead_us = 20;
+    let error_us = 200;
     node.clock = Some(ClockOffset { ahead_us, error_us });
     node.examination = Examination::Completed(Box::new(ExamineResponse {
         connections_max: 4096,
@@ -53,7 +54,8 @@ fn check(expected: &str, change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
     let lines = findings.iter().map(|finding| {
         assert!(!finding.help.is_empty(), "{finding:?}");
         let nodes = finding.nodes.join(",");
-        let (severity, code) = (finding.severity.as_str(), finding.code.as_str());
+        let severity = finding.severity.as_str();
+        let code = finding.code.as_str();
         format!("{severity} {code} {nodes}").trim_end().to_owned()
     });
     assert_eq!(lines.collect::<Vec<_>>().join("; "), expected);
@@ -232,7 +234,8 @@ fn reports_slow_failed_and_full_disks() {
         facts.disk().problem = "EIO".to_owned();
     });
     check("problem disk_full /d; problem sync_slow /d", |facts| {
-        let (path, disk) = ("/d".into(), disk(&[90_000], 1 << 20));
+        let path = "/d".into();
+        let disk = disk(&[90_000], 1 << 20);
         facts.local_disk = Some(DiskFacts { path, disk });
     });
     // The free space must grow with the store.
@@ -444,14 +447,12 @@ fn hosts_or_seeds_in_another_cluster_are_an_outage() {
     ] {
         check(expected, |facts| {
             facts.nodes[0].trust.get_or_insert_default().version = version;
-            let (address, identity) = (
-                "a:1".to_owned(),
-                Err(hstore_client::Error::Refused {
-                    code: hstore_client::ErrorCode::AuthFailed,
-                    cause: Some(hstore_client::Cause::UnknownCa),
-                    message: String::new(),
-                }),
-            );
+            let address = "a:1".to_owned();
+            let identity = Err(hstore_client::Error::Refused {
+                code: hstore_client::ErrorCode::AuthFailed,
+                cause: Some(hstore_client::Cause::UnknownCa),
+                message: String::new(),
+            });
             facts.endpoints.push(Endpoint { address, identity });
         });
     }

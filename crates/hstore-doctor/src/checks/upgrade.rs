@@ -8,7 +8,8 @@ use crate::{Code, Facts, Finding};
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut statuses = facts.nodes.iter().filter_map(|node| node.upgrade.as_ref());
     if let Some(status) = statuses.find(|it| it.cluster_version < it.target_version) {
-        let (release, window) = (&status.oldest_release, describe_window(status));
+        let release = &status.oldest_release;
+        let window = describe_window(status);
         let message = format!("the nodes can be rolled back to {release}: the window {window}");
         let help = "to end it early, run `hstore-server upgrade finish` while every member runs the \
                     new release";
@@ -39,7 +40,8 @@ pub fn describe_window(status: &UpgradeStatus) -> String {
 /// Rounds down, so that the result never promises more time than there is.
 fn format_remaining(time_ms: u64) -> String {
     let seconds = time_ms / 1000;
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     match minutes {
         0 => format!("{seconds} s"),
         1..60 => format!("{minutes} min {} s", seconds % 60),

@@ -129,7 +129,8 @@ impl Database {
             if is_bucket {
                 return Err(invalid());
             }
-            let (source, len) = (self.source.clone(), value.len() as u64);
+            let source = self.source.clone();
+            let len = value.len() as u64;
             visit(
                 key,
                 value,
@@ -192,15 +193,14 @@ impl<'a> Walk<'a> {
         let damaged = |reason| source.damaged(format!("page {page} {reason}"));
         let page_bytes = u64::from(meta.page_bytes);
         let offset = page * page_bytes;
-        let (id, pages) = (
-            (&start[..]).get_u64_le(),
-            1 + u64::from((&start[12..]).get_u32_le()),
-        );
+        let id = (&start[..]).get_u64_le();
+        let pages = 1 + u64::from((&start[12..]).get_u32_le());
         if id != page || pages > meta.pages - page {
             return Err(damaged("has an invalid header"));
         }
         for page in page..page + pages {
-            let (word, bit) = (&mut self.visited[(page / 64) as usize], 1 << (page % 64));
+            let word = &mut self.visited[(page / 64) as usize];
+            let bit = 1 << (page % 64);
             if *word & bit != 0 {
                 return Err(damaged("is referenced more than once"));
             }
@@ -244,7 +244,8 @@ impl<'a> Walk<'a> {
         visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
         let mut header = node.slice(8, 8)?;
-        let (kind, count) = (header.get_u16_le(), u64::from(header.get_u16_le()));
+        let kind = header.get_u16_le();
+        let count = u64::from(header.get_u16_le());
         // Only the root of an empty bucket has no elements, and the rest of it is then zero.
         let is_blank = || node.start[HEADER_BYTES..].iter().all(|byte| *byte == 0);
         let is_valid = match kind {
@@ -260,14 +261,17 @@ impl<'a> Walk<'a> {
         // usually detected here.
         let mut next = element_at(count);
         // Children are loaded early, so that their own children arrive during the visits.
-        let (mut loaded, mut loaded_bytes) = (VecDeque::new(), 0);
+        let mut loaded = VecDeque::new();
+        let mut loaded_bytes = 0;
         // The pages of the next children, if they were read together with the previous one.
-        let (mut adjacent, page_bytes) = (Bytes::new(), self.database.meta.page_bytes as usize);
+        let mut adjacent = Bytes::new();
+        let page_bytes = self.database.meta.page_bytes as usize;
         for index in 0..count {
             let mut element = node.slice(element_at(index), ELEMENT_BYTES as u64)?;
             let mut field = || u64::from(element.get_u32_le());
             let flags = if kind == KIND_LEAF { field() } else { 0 };
-            let (offset, key_bytes) = (element_at(index) + field(), field());
+            let offset = element_at(index) + field();
+            let key_bytes = field();
             let value_bytes = if kind == KIND_LEAF { field() } else { 0 };
             if offset != next || flags > FLAG_BUCKET.into() {
                 return Err(node.damaged("has an invalid element"));
@@ -311,7 +315,8 @@ impl<'a> Walk<'a> {
 /// Returns the page numbers in the first bytes of a node, which need not be verified.
 fn children(node: &[u8]) -> impl Iterator<Item = u64> {
     let mut header = &node[8..];
-    let (kind, count) = (header.get_u16_le(), header.get_u16_le());
+    let kind = header.get_u16_le();
+    let count = header.get_u16_le();
     let count = if kind == KIND_BRANCH { count } else { 0 };
     let elements = node[HEADER_BYTES..].chunks_exact(ELEMENT_BYTES);
     elements
@@ -426,7 +431,8 @@ mod tests {
     /// Returns a file with one key in each leaf. Each has a single page, except that of key 500.
     fn small_leaves(count: u32) -> Vec<u8> {
         let write = |meta| {
-            let (mut pages, mut tree) = (Pages::new(meta), TreeBuilder::default());
+            let mut pages = Pages::new(meta);
+            let mut tree = TreeBuilder::default();
             for key in 0..count {
                 if key > 0 {
                     tree.end_leaf(&mut pages);

@@ -20,7 +20,8 @@ impl Source {
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Source, Error> {
         let open = || {
             let file = disk.open(path, OpenMode::Read)?;
-            let (path, len) = (path.to_owned(), file.len()?);
+            let path = path.to_owned();
+            let len = file.len()?;
             Ok(Source { path, file, len })
         };
         open().map_err(|source| io_error(path, source))
@@ -42,12 +43,14 @@ impl Source {
     }
 
     pub(crate) fn damaged(&self, reason: impl Into<String>) -> Error {
-        let (path, reason) = (self.path.clone(), reason.into());
+        let path = self.path.clone();
+        let reason = reason.into();
         Error::Damaged { path, reason }
     }
 
     pub(crate) fn unsupported(&self, reason: impl Into<String>) -> Error {
-        let (path, reason) = (self.path.clone(), reason.into());
+        let path = self.path.clone();
+        let reason = reason.into();
         Error::Unsupported { path, reason }
     }
 }

@@ -72,10 +72,8 @@ impl Pages {
         body_bytes: usize,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> u64 {
-        let (page, pages) = (
-            self.next_page,
-            (HEADER_BYTES + body_bytes).div_ceil(PAGE_BYTES),
-        );
+        let page = self.next_page;
+        let pages = (HEADER_BYTES + body_bytes).div_ceil(PAGE_BYTES);
         let end = self.bytes.len() + pages * PAGE_BYTES;
         self.bytes.put_u64_le(page);
         self.bytes.put_u16_le(kind);

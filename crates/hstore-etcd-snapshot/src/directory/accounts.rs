@@ -31,7 +31,8 @@ impl Accounts {
             .flat_map(|index| &self.roles[index].permissions)
             .filter(|p| [access.into(), Type::Readwrite.into()].contains(&p.perm_type))
             .filter_map(valid_range);
-        let (wanted, mut next) = (keys::from_wire(key.clone(), end.clone()), key.clone());
+        let wanted = keys::from_wire(key.clone(), end.clone());
+        let mut next = key.clone();
         loop {
             next = match granted.clone().find(|range| range.contains(&next)) {
                 None => return self.is_admin(user),
@@ -85,7 +86,8 @@ impl Accounts {
             }
             Operation::RoleAdd(add) if !add.name.is_empty() => {
                 let index = self.find_role(&add.name).err()?;
-                let (name, permissions) = (add.name, Vec::new());
+                let name = add.name;
+                let permissions = Vec::new();
                 self.roles.insert(index, Role { name, permissions });
             }
             Operation::RoleDelete(delete) if !(protects_root && delete.role == ROOT_ROLE) => {

@@ -85,10 +85,8 @@ pub(super) fn combine(crcs: impl Iterator<Item = u32>) -> u64 {
 impl Checksums {
     /// Adds the next record, which etcd stores under the key `position` with the value `stored`.
     pub(super) fn push(&mut self, record: &Record, position: &[u8], stored: &[u8]) {
-        let (key, revision) = (
-            self.live.hasher().hash_one(&record.key),
-            record.meta.mod_revision.0,
-        );
+        let key = self.live.hasher().hash_one(&record.key);
+        let revision = record.meta.mod_revision.0;
         let (previous, ended) = if schema::is_tombstone(position) {
             (self.live.remove(&key), revision)
         } else {
@@ -194,7 +192,8 @@ impl Checksums {
         if compacted.max(0) < self.compacted || revision > self.last {
             return None;
         }
-        let (mut own, mut has_keys) = (crc32c(schema::KEYS.as_bytes()), false);
+        let mut own = crc32c(schema::KEYS.as_bytes());
+        let mut has_keys = false;
         for record in self
             .up_to(revision)
             .filter(|it| it.revision > compacted || it.ended > revision)

@@ -89,7 +89,8 @@ pub(super) fn summarize(
 
 impl Cluster {
     pub(super) fn from_database(database: &Database) -> Result<Cluster, Error> {
-        let (mut cluster, source) = (Cluster::default(), &database.source);
+        let mut cluster = Cluster::default();
+        let source = &database.source;
         let invalid = || source.damaged("invalid member");
         database.for_each(schema::MEMBERS, |key, value| {
             let (id, json) = parse_hex(key)
@@ -152,7 +153,8 @@ impl Cluster {
     }
 
     fn apply_request(&mut self, entry: &Entry) -> Result<(), Error> {
-        let (request, source) = (entry.decode::<ClusterRequest>()?, &entry.data.source);
+        let request = entry.decode::<ClusterRequest>()?;
+        let source = &entry.data.source;
         let path = String::from_utf8_lossy(&request.path);
         match (
             &request.method[..],

@@ -60,7 +60,8 @@ impl Keys {
 
     /// Records a put or a deletion. Returns a copy of `key`, which keeps no read buffer alive.
     pub(super) fn insert(&mut self, key: &[u8], stored: Stored) -> Bytes {
-        let (key, lease) = (Bytes::copy_from_slice(key), stored.meta.lease);
+        let key = Bytes::copy_from_slice(key);
+        let lease = stored.meta.lease;
         let previous = if stored.meta.is_tombstone() {
             self.live.remove(&key)
         } else {

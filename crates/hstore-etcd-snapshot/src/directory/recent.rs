@@ -43,7 +43,8 @@ impl RecentWrites {
 }
 
 fn stored_crc(sub: u32, pair: &KeyValue) -> u32 {
-    let (revision, mut pair) = (Revision(pair.mod_revision), pair.clone());
+    let revision = Revision(pair.mod_revision);
+    let mut pair = pair.clone();
     let mut position = schema::encode_position(Position { revision, sub });
     if pair.version == 0 {
         position.push(schema::TOMBSTONE);

@@ -43,7 +43,8 @@ pub(super) fn run(
     let entries = log.split(summary.applied_index).1.iter();
     let entries = entries.filter(|entry| entry.kind == Kind::Request);
     let total_bytes = entries.clone().map(|entry| entry.data.len).sum();
-    let (mut keys, mut alarms) = (Keys::default(), BTreeSet::new());
+    let mut keys = Keys::default();
+    let mut alarms = BTreeSet::new();
     database.for_each(schema::ALARMS, |key, _value| {
         let alarm =
             AlarmMember::decode(key).map_err(|_| database.source.damaged("invalid alarm"))?;
@@ -62,7 +63,8 @@ pub(super) fn run(
     let state = EtcdSnapshot::verify(database, progress, |record, pair| {
         checksums.push(&record, pair.key, pair.value);
         if keys.needs(&record.key, &record.meta) {
-            let (meta, value) = (record.meta, pair.extent.locate(pair.value, &record.value));
+            let meta = record.meta;
+            let value = pair.extent.locate(pair.value, &record.value);
             keys.insert(&record.key, Stored { meta, value });
         }
         // A record without a key only holds the revision.
@@ -161,10 +163,8 @@ impl Replay {
         else {
             return Err(entry.unsupported());
         };
-        let (is_corrupt, count) = (
-            self.enforced == AlarmType::Corrupt,
-            self.state.replayed.len(),
-        );
+        let is_corrupt = self.enforced == AlarmType::Corrupt;
+        let count = self.state.replayed.len();
         match operation {
             Operation::Put(put) => self.execute(&Op::RequestPut(put), &caller, entry, &data)?,
             Operation::DeleteRange(delete) => {
@@ -181,14 +181,15 @@ impl Replay {
                 self.execute(&Op::RequestTxn(txn), &caller, entry, &data)?;
             }
             Operation::Compaction(compaction) => {
-                let (contents, revision) =
-                    (&mut self.state.contents, Revision(compaction.revision));
+                let contents = &mut self.state.contents;
+                let revision = Revision(compaction.revision);
                 if !is_corrupt && revision <= contents.revision {
                     contents.compacted = contents.compacted.max(revision);
                 }
             }
             Operation::LeaseGrant(grant) => {
-                let (id, ttl) = (grant.id, grant.ttl);
+                let id = grant.id;
+                let ttl = grant.ttl;
                 if self.enforced == AlarmType::None && id != 0 && ttl <= LEASE_TTL_MAX_S {
                     self.state.leases.entry(id).or_insert(schema::Lease {
                         id,
@@ -332,7 +333,8 @@ impl Replay {
 
     /// Returns `None` for a put that etcd cannot apply either.
     fn put(&mut self, put: &PutRequest, mut value: Extent) -> Option<()> {
-        let (previous, mut meta) = (self.keys.get(&put.key), self.next_meta());
+        let previous = self.keys.get(&put.key);
+        let mut meta = self.next_meta();
         (meta.create_revision, meta.version) = match previous {
             Some(old) => (old.meta.create_revision, old.meta.version.checked_add(1)?),
             None => (meta.mod_revision, 1),
@@ -350,7 +352,8 @@ impl Replay {
 
     fn delete(&mut self, keys: Vec<Bytes>, entry: &Entry) {
         for key in keys {
-            let (meta, mut value) = (self.next_meta(), entry.data.clone());
+            let meta = self.next_meta();
+            let mut value = entry.data.clone();
             value.len = 0;
             self.write(&key, Stored { meta, value });
         }
@@ -377,7 +380,8 @@ impl Replay {
     }
 
     fn alarm(&mut self, request: AlarmRequest) {
-        let (kind, member_id) = (request.alarm(), request.member_id);
+        let kind = request.alarm();
+        let member_id = request.member_id;
         let is_active = |alarms: &BTreeSet<(AlarmType, u64)>| alarms.iter().any(|a| a.0 == kind);
         let was_active = is_active(&self.alarms);
         match request.action() {

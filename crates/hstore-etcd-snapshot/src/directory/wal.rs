@@ -114,7 +114,8 @@ impl Wal {
                 segment.source.evict(0, segment.source.len);
             }
         }
-        let (log, mut snapshots) = (scan.log, scan.snapshots);
+        let log = scan.log;
+        let mut snapshots = scan.snapshots;
         snapshots.retain(|id| (start.index..=log.state.commit).contains(&id.index));
         let is_in_log =
             |id: &LogId| id.index <= log.last().index && log.term_at(id.index) == id.term;
@@ -184,7 +185,9 @@ impl Scan {
         source: &Arc<Source>,
         advance: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
-        let (mut offset, mut buffer, mut has_identity) = (0, Bytes::new(), false);
+        let mut offset = 0;
+        let mut buffer = Bytes::new();
+        let mut has_identity = false;
         // Returns the next bytes, or `None` if the file ends before them.
         let mut take = |offset: u64, len: u64| {
             if (buffer.len() as u64) < len {
@@ -238,7 +241,9 @@ impl Scan {
     }
 
     fn add(&mut self, record: &Record, extent: &Extent) -> Result<(), &'static str> {
-        let (log, data, invalid) = (&mut self.log, record.data.clone(), |_| "invalid record");
+        let log = &mut self.log;
+        let data = record.data.clone();
+        let invalid = |_| "invalid record";
         match record.kind {
             wire::RECORD_CRC if data.is_empty() => {}
             wire::RECORD_HARD_STATE => log.state = HardState::decode(data).map_err(invalid)?,
@@ -258,7 +263,8 @@ impl Scan {
             }
             wire::RECORD_ENTRY => {
                 let entry = wire::Entry::decode(data).map_err(invalid)?;
-                let (index, term) = (entry.index, entry.term);
+                let index = entry.index;
+                let term = entry.term;
                 if index <= log.start.index {
                     self.conflicts_with_start = term != log.start.term;
                     log.entries.clear();

@@ -155,7 +155,8 @@ pub(super) mod tests {
     #[test]
     fn rejects_eos_at_any_position() {
         let eos = (0x3fff_ffff, 30);
-        let (a, slash) = (codes::tests::code(b'a'), codes::tests::code(b'\\'));
+        let a = codes::tests::code(b'a');
+        let slash = codes::tests::code(b'\\');
         assert_eq!(decoded(&pack([a, slash])), Ok(b"a\\".to_vec()));
         for string in [
             &[eos][..],

@@ -23,7 +23,8 @@ pub(crate) const LIMITS: Limits = Limits {
 pub(crate) async fn serve(stream: DuplexStream, chunk_bytes: usize) -> Option<Reason> {
     let mut stream = stream;
     let mut connection = Connection::new(LIMITS);
-    let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+    let mut input = BytesMut::new();
+    let mut output = BytesMut::new();
     poll_fn(|context| {
         connection.unpark();
         loop {

@@ -32,7 +32,8 @@ pub(crate) fn socket_owner(
 
 /// Looks up a socket's inode number in `/proc/net/tcp`.
 fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let (local, remote) = (proc_address(local)?, proc_address(remote)?);
+    let local = proc_address(local)?;
+    let remote = proc_address(remote)?;
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     table.lines().find_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);

@@ -20,7 +20,8 @@ struct World {
 impl World {
     fn new() -> World {
         let (replies, received) = mpsc::channel();
-        let (received, queries) = (Mutex::new(received), Arc::new(AtomicUsize::new(0)));
+        let received = Mutex::new(received);
+        let queries = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&queries);
         let resolver = Resolver::new(move |_query| {
             counter.fetch_add(1, Ordering::Relaxed);

@@ -75,10 +75,8 @@ impl RunningNode {
     /// Returns the administrator's credentials from the node's data directory, or `None` if the
     /// cluster has no CA of its own. They are valid for every member.
     pub fn tls(&self) -> Option<Tls> {
-        let (ca, admin) = (
-            self.data.join("tls/ca.pem"),
-            self.data.join("tls/admin.pem"),
-        );
+        let ca = self.data.join("tls/ca.pem");
+        let admin = self.data.join("tls/admin.pem");
         let tls = Tls::from_files(Some(&ca), Some((&admin, &admin))).ok()?;
         Some(tls.with_server_name(NODE_NAME))
     }

@@ -24,7 +24,8 @@ fn publishes_and_withdraws_records() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let registry = Registry::at(dir.path().join("below"));
     assert_eq!(registry.running(), vec![]);
-    let (one, two) = (record("n1", 1), record("n2", 7));
+    let one = record("n1", 1);
+    let two = record("n2", 7);
     registry
         .publish(&two, Details::default())
         .expect("published");
@@ -115,7 +116,8 @@ fn world_writable_directory_is_not_trusted() {
 #[test]
 fn record_of_another_boot_is_known_but_not_running() {
     let dir = tempfile::tempdir().expect("create temp dir");
-    let (registry, node) = (Registry::at(dir.path().join("run")), record("n1", 1));
+    let registry = Registry::at(dir.path().join("run"));
+    let node = record("n1", 1);
     registry
         .publish(&node, Details::default())
         .expect("published");
@@ -155,7 +157,8 @@ fn earlier_releases_share_the_runtime_directory() {
 fn joining_node_comes_last_until_it_is_ready() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let registry = Registry::at(dir.path().join("registry"));
-    let (joining, ready) = (record("a", 2), record("z", 1));
+    let joining = record("a", 2);
+    let ready = record("z", 1);
     registry
         .publish(&ready, Details::default())
         .expect("published");

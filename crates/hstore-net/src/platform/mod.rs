@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn reports_a_child_through_its_life() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        let (id, deadline) = (child.id(), Instant::now() + Duration::from_secs(30));
+        let id = child.id();
+        let deadline = Instant::now() + Duration::from_secs(30);
         let started = process(id).unwrap();
         assert_eq!(started.parent, std::process::id());
         assert_eq!(processes()[&id].start, started.start);

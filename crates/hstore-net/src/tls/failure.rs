@@ -88,7 +88,8 @@ fn certificate(owner: &str, error: &CertificateError) -> Failure {
             presented,
         } => {
             let names: Vec<&str> = presented.iter().map(|name| bare_name(name)).collect();
-            let (host, names) = (expected.to_str(), names.join(", "));
+            let host = expected.to_str();
+            let names = names.join(", ");
             (
                 format!("is not for {host}, but for {names}"),
                 "Use a host name listed in the certificate, or reissue the certificate",

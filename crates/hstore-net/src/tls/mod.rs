@@ -165,7 +165,8 @@ impl ResolvesClientCert for NoCertificate {
 
 impl Dial for Tls {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
-        let (tls, address) = (self.clone(), address.parse().map_err(io::Error::other));
+        let tls = self.clone();
+        let address = address.parse().map_err(io::Error::other);
         async move { Ok(Box::new(tls.connect(&address?).await?) as Box<dyn Wire>) }.boxed()
     }
 }

@@ -50,7 +50,8 @@ impl EcKey {
         let secret = sec1
             .and_then(|der| field(der, 1))
             .ok_or(TlsError::UnsupportedKey)?;
-        let (public, random) = (leaf.key(), SystemRandom::new());
+        let public = leaf.key();
+        let random = SystemRandom::new();
         let with_ring = |curve, scheme| {
             let pair =
                 EcdsaKeyPair::from_private_key_and_public_key(curve, secret, public, &random);

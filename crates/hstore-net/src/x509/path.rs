@@ -127,9 +127,11 @@ impl Search<'_> {
         // Starting at the root, no time is spent on a key that the remote end made up.
         for pair in path.windows(2).rev() {
             self.step()?;
-            let (child, issuer) = (&pair[0].x509, pair[1]);
+            let child = &pair[0].x509;
+            let issuer = pair[1];
             issuer.check_key()?;
-            let (message, signed) = (child.tbs_certificate.as_ref(), &child.signature_value.data);
+            let message = child.tbs_certificate.as_ref();
+            let signed = &child.signature_value.data;
             signature::verify(issuer, pair[0].signature_algorithm, message, signed)?;
         }
         self.check_issuers(path)?;
@@ -160,7 +162,8 @@ impl Search<'_> {
     /// Checks the certificate at `index` of a path.
     fn check(&self, certificate: &Certificate<'_>, index: usize) -> Result<(), Error> {
         certificate.check()?;
-        let (validity, now) = (certificate.x509.validity(), self.now.as_secs() as i64);
+        let validity = certificate.x509.validity();
+        let now = self.now.as_secs() as i64;
         let is_expired = now > validity.not_after.timestamp();
         if is_expired || now < validity.not_before.timestamp() {
             return Err(match index {

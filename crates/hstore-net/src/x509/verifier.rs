@@ -31,7 +31,8 @@ impl Verifier {
     pub fn new(
         roots: &[CertificateDer<'static>],
     ) -> Result<(Verifier, Vec<(usize, Defect)>), TlsError> {
-        let (mut verifier, mut skipped) = (Verifier::default(), Vec::new());
+        let mut verifier = Verifier::default();
+        let mut skipped = Vec::new();
         for (index, der) in roots.iter().cloned().enumerate() {
             skipped.extend(verifier.trust(der).err().map(|defect| (index, defect)));
         }

@@ -59,7 +59,8 @@ impl AutoCompaction {
                 continue;
             }
             let store = self.consensus.store().clone();
-            let (revision, compacted) = (store.revision(), store.compacted());
+            let revision = store.revision();
+            let compacted = store.compacted();
             let gaps = store.revision_gaps();
             let mut target = retention
                 .revisions

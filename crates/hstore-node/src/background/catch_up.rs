@@ -36,7 +36,8 @@ impl CatchUp {
         let mut confirmed_by = None;
         loop {
             let limit = timing.with_election(timing.catch_up);
-            let (started_at, was_caught_up) = (Instant::now(), self.members.is_caught_up());
+            let started_at = Instant::now();
+            let was_caught_up = self.members.is_caught_up();
             let due = timing.next_tick(timing.catch_up_interval);
             let leader = self.leader_process();
             let is_confirmed = was_caught_up && leader == confirmed_by;

@@ -42,7 +42,8 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let (consensus, store) = (&self.consensus, self.consensus.store());
+        let consensus = &self.consensus;
+        let store = self.consensus.store();
         let initial_bytes = consensus.log_stats().bytes;
         let mut covered = consensus.snapshot_log_id();
         let mut baseline = 0;
@@ -50,7 +51,8 @@ impl Checkpoints {
         let mut request: Option<(Instant, u64)> = None;
         let mut purge_at = None;
         let mut was_low = false;
-        let (mut topology, mut required) = (Arc::default(), None);
+        let mut topology = Arc::default();
+        let mut required = None;
         let mut version = store.cluster_version();
         loop {
             consensus.timing().tick(POLL).await;
@@ -113,7 +115,8 @@ impl Checkpoints {
 
     /// Returns the size of the log at which a snapshot is due.
     fn threshold(&self) -> u64 {
-        let (config, store) = (&self.local.config, self.consensus.store());
+        let config = &self.local.config;
+        let store = self.consensus.store();
         let configured = config.snapshot_log_bytes_min;
         if !store.uses_manifests() {
             let threshold = configured.max(store.stats().used_bytes() / 2);

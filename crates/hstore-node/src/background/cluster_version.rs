@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn window_pauses_for_an_absent_member_and_starts_over_for_an_old_one() {
-        let (old, own) = (Some(ClusterVersion(6)), Some(ClusterVersion::SUPPORTED));
+        let old = Some(ClusterVersion(6));
+        let own = Some(ClusterVersion::SUPPORTED);
         let step = Duration::from_millis(3);
         let started = advance(RollbackWindow::UNSTARTED, &[], step);
         for (peers, expected) in [([own, own], 6), ([own, None], 3), ([None, old], 0)] {

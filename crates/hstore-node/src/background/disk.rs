@@ -8,7 +8,8 @@ use crate::raft::Consensus;
 
 /// Runs until the node stops.
 pub(crate) async fn run(consensus: Consensus, transfers: Transfers) {
-    let (disk, timing) = (consensus.disk(), consensus.timing());
+    let disk = consensus.disk();
+    let timing = consensus.timing();
     let mut handover = Box::pin(Fuse::terminated());
     loop {
         tokio::select! {

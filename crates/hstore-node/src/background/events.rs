@@ -36,7 +36,8 @@ pub(crate) async fn publish(
 }
 
 fn log_change(before: &LeaderState, now: &LeaderState) {
-    let (membership, term) = (&now.membership, now.term);
+    let membership = &now.membership;
+    let term = now.term;
     if before.membership != *membership && !membership.is_joint() {
         let list = |votes: bool| {
             let members = membership.members.iter();

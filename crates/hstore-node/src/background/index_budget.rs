@@ -51,7 +51,8 @@ pub(crate) struct IndexBudget {
 impl IndexBudget {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let (max, mut policy) = (self.local.config.index_bytes_max, Policy::default());
+        let max = self.local.config.index_bytes_max;
+        let mut policy = Policy::default();
         let mut role = Role::Learner;
         let mut guard =
             MemoryGuard::new(&self.consensus, &self.local, &self.monitor, &self.capacity);
@@ -64,7 +65,8 @@ impl IndexBudget {
             }
             let was_full = policy.is_full;
             let target = policy.update(&usage, max, role.decides() && self.has_default_retention());
-            let (mib, budget_mib) = (usage.bytes >> 20, max >> 20);
+            let mib = usage.bytes >> 20;
+            let budget_mib = max >> 20;
             if policy.is_full && !was_full {
                 let name = &*self.local.own_name();
                 tracing::warn!(

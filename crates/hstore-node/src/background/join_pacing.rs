@@ -54,7 +54,8 @@ pub(crate) struct JoinPacing {
 impl JoinPacing {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let (config, consensus) = (&self.local.config, &self.consensus);
+        let config = &self.local.config;
+        let consensus = &self.consensus;
         let unit = (2 * u64::from(config.segment_bytes)).max(config.snapshot_log_bytes_min);
         // A join stays as `None` once it has ended, so that another snapshot does not restart it.
         let mut joins = BTreeMap::<NodeId, Option<Join>>::new();
@@ -62,7 +63,8 @@ impl JoinPacing {
         loop {
             let period = if was_pacing { TICK } else { IDLE_POLL };
             consensus.timing().tick(period).await;
-            let (now, members) = (Instant::now(), consensus.join_progress());
+            let now = Instant::now();
+            let members = consensus.join_progress();
             joins.retain(|node, _| members.contains_key(node));
             let grants = members.into_iter().filter_map(|(node, progress)| {
                 let report = self.monitor.report(node);
@@ -95,7 +97,8 @@ impl JoinPacing {
 
     /// Interrupts a copy to a replica if this node needs the space of the replaced data that it retains.
     fn limit_copy(&self, node: NodeId, progress: &LearnerProgress) {
-        let (sent, newest) = (progress.snapshot, self.consensus.snapshot_log_id());
+        let sent = progress.snapshot;
+        let newest = self.consensus.snapshot_log_id();
         if sent.received < sent.len
             && newest.is_some_and(|id| id.index.0 > sent.index)
             && (self.capacity.is_disk_low() || self.capacity.is_near_quota())
@@ -184,10 +187,12 @@ mod tests {
     /// Returns the MiB that they write and the seconds for which they are paced.
     fn pace(snapshot_mib: u64, rate: impl Fn(u64) -> u64) -> (u64, u64) {
         let start = Instant::now();
-        let (mut join, mut progress) = (Join::new(64 * MIB, start), LearnerProgress::default());
+        let mut join = Join::new(64 * MIB, start);
+        let mut progress = LearnerProgress::default();
         // An entry is one byte.
         (progress.snapshot.len, progress.last) = (snapshot_mib * MIB, 1);
-        let (mut elapsed, mut sent) = (Duration::ZERO, 0);
+        let mut elapsed = Duration::ZERO;
+        let mut sent = 0;
         while !join.is_over(&progress, start + elapsed)
             && let Some(bytes) = join.grant(progress, start + elapsed)
         {
@@ -221,7 +226,8 @@ mod tests {
     #[test]
     fn transfer_that_starts_over_is_paced_from_its_start() {
         let start = Instant::now();
-        let (mut join, mut progress) = (Join::new(64 * MIB, start), LearnerProgress::default());
+        let mut join = Join::new(64 * MIB, start);
+        let mut progress = LearnerProgress::default();
         (progress.snapshot.len, progress.snapshot.received) = (1000 * MIB, 500 * MIB);
         assert_eq!(join.grant(progress, start), Some(64 * MIB));
         assert_eq!(join.grant(progress, start + GRACE), None);

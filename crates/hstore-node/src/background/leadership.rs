@@ -74,7 +74,8 @@ impl LeaderCheck {
     }
 
     async fn check_fitness(&self) {
-        let (fitness, timing) = (&self.consensus.fitness, self.consensus.timing());
+        let fitness = &self.consensus.fitness;
+        let timing = self.consensus.timing();
         let mut changes = self.consensus.changes();
         loop {
             if !self.consensus.is_leader() {

@@ -26,7 +26,8 @@ pub(crate) struct LeastMemory {
 impl LeastMemory {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let (consensus, store) = (&self.consensus, self.consensus.store());
+        let consensus = &self.consensus;
+        let store = self.consensus.store();
         loop {
             consensus.timing().tick(INTERVAL).await;
             // A new leader first applies its predecessors' entries, which may change the limit.

@@ -77,7 +77,8 @@ impl LinkCheck {
         if self.is_catching_up(peer).await {
             return;
         }
-        let (timing, started_at) = (self.consensus.timing(), Instant::now());
+        let timing = self.consensus.timing();
+        let started_at = Instant::now();
         let limit = timing.append + SLOW_ROUND_TRIPS * self.monitor.loaded_round_trip(peer);
         let delivered_bytes = self.rpc.delivered_bytes(peer);
         // One lost packet can delay a test by seconds, so a second test starts beside a slow one.
@@ -113,7 +114,8 @@ impl LinkCheck {
 
 /// Decides whether this node could replicate to no majority, from the tests at both ends of its links.
 pub(super) fn update_fitness(consensus: &Consensus, monitor: &Monitor) {
-    let (own, outbound) = (consensus.node(), monitor.faulty_links());
+    let own = consensus.node();
+    let outbound = monitor.faulty_links();
     let is_intact = |peer| {
         let is_inbound_faulty = monitor
             .report(peer)

@@ -50,7 +50,8 @@ impl PreferredLeader {
     }
 
     async fn enforce(&self, priorities: &LeaderPriorities) {
-        let (consensus, me) = (&self.consensus, self.consensus.node());
+        let consensus = &self.consensus;
+        let me = self.consensus.node();
         let mut losses = Losses::default();
         let mut healthy_since = BTreeMap::<NodeId, Instant>::new();
         let mut last_leader = consensus.leader();
@@ -58,7 +59,8 @@ impl PreferredLeader {
             let applied = consensus.applied().borrow().index();
             // An interruption resets a voter's links for longer than this, so none goes unnoticed.
             sleep(consensus.timing().lease).await;
-            let (leader, membership) = (consensus.leader(), consensus.membership());
+            let leader = consensus.leader();
+            let membership = consensus.membership();
             let priority = |node| priorities.of(membership.members.get(&node));
             if let Some(leader) = leader
                 && let Some(former) = last_leader.replace(leader)

@@ -102,7 +102,8 @@ impl Probes {
         let member = || self.consensus.recorded_member(peer).unwrap_or_default();
         if let Some(error) = error {
             if self.monitor.is_unreachable(peer) && unreachable.insert(peer) {
-                let (name, address) = (member().name, member().peer_address);
+                let name = member().name;
+                let address = member().peer_address;
                 tracing::warn!(%peer, name, address, error, "peer is unreachable");
             }
         } else if unreachable.remove(&peer) {

@@ -98,14 +98,17 @@ impl Quota {
     }
 
     fn changes(&self) -> Vec<AlarmChange> {
-        let (me, consensus) = (self.consensus.node(), &self.consensus);
+        let me = self.consensus.node();
+        let consensus = &self.consensus;
         let own_space = self.capacity.space_report();
         // A full node applies nothing, so its view of the alarms and of the data is stale.
         if own_space.is_full || Bug::AlarmOnlyLocal.is_enabled() {
             return Vec::new();
         }
-        let (notices, membership) = (self.consensus.store().notices(), consensus.membership());
-        let (leader, mut own_quota) = (consensus.leader(), self.check_quota());
+        let notices = self.consensus.store().notices();
+        let membership = consensus.membership();
+        let leader = consensus.leader();
+        let mut own_quota = self.check_quota();
         if self.local.config.is_replica && !membership.is_voter(me) {
             // It may be late to compact, which must not stop the voters' writes.
             own_quota = Verdict::Clear;
@@ -138,7 +141,8 @@ impl Quota {
         } else {
             Verdict::Keep
         };
-        let (kind, mut changes) = (AlarmKind::NoSpace, Vec::new());
+        let kind = AlarmKind::NoSpace;
+        let mut changes = Vec::new();
         let peers = membership
             .members
             .keys()
@@ -187,10 +191,8 @@ impl Quota {
 
     /// Compares this node's usage with its quota, and has garbage reclaimed if that matters.
     fn check_quota(&self) -> Verdict {
-        let (quota, stats) = (
-            self.local.effective().quota_bytes,
-            self.consensus.store().stats(),
-        );
+        let quota = self.local.effective().quota_bytes;
+        let stats = self.consensus.store().stats();
         let bytes = if self.capacity.has_own_alarm() {
             self.consensus.store().request_full_reclaim();
             stats.used_bytes()

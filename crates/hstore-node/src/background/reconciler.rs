@@ -227,7 +227,8 @@ impl Reconciler {
 
     /// Saves what the next start needs to know if it finds the log or the store unreadable.
     async fn update_history(&self, state: &LeaderState) {
-        let (parts, members) = (&self.parts, &state.membership.members);
+        let parts = &self.parts;
+        let members = &state.membership.members;
         if state.term.0 == 0
             || parts.consensus.is_fenced()
             || !members.contains_key(&self.identity.node)

@@ -63,7 +63,8 @@ impl RenewalLog {
         if self.consensus.store().cluster_version() < VERSION {
             return Ok(false);
         }
-        let (consensus, renewer) = (&self.consensus, &self.renewer);
+        let consensus = &self.consensus;
+        let renewer = &self.renewer;
         let _elapsed = timeout(LOG_INTERVAL, consensus.own_term_applied()).await;
         let leader = renewer.leadership().ok_or(NodeError::NoQuorum)?;
         let started_at = Instant::now();
@@ -87,10 +88,8 @@ impl RenewalLog {
     /// It waits for as long as this node leads: with a timeout, slow commits would stop all expiry.
     async fn append(&self, command: Command) -> Result<(), NodeError> {
         let bytes = Proposal::new(Principal::Node, command).encode();
-        let (node, appending) = (
-            self.consensus.node(),
-            self.consensus.propose(vec![&bytes], None),
-        );
+        let node = self.consensus.node();
+        let appending = self.consensus.propose(vec![&bytes], None);
         match self.renewer.while_leader(node, appending).await {
             Some(Ok(_outcomes)) => Ok(()),
             Some(Err(_)) | None => Err(NodeError::OutcomeUnknown),

@@ -27,7 +27,8 @@ impl SlowLinkCheck {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         loop {
-            let (started_at, appended) = (Instant::now(), self.consensus.appended_bytes());
+            let started_at = Instant::now();
+            let appended = self.consensus.appended_bytes();
             let before = self.lagging_members();
             sleep(PERIOD).await;
             let rate = |bytes: u64| bytes / started_at.elapsed().as_secs();

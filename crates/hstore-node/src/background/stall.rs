@@ -46,7 +46,8 @@ impl StallCheck {
     }
 
     async fn watch_term(&self, term: Term) {
-        let (consensus, timing) = (&self.consensus, self.consensus.timing());
+        let consensus = &self.consensus;
+        let timing = self.consensus.timing();
         let mut voters = BTreeMap::<NodeId, Progress>::new();
         let mut giving_way = Box::pin(Fuse::terminated());
         let mut retry_in = Duration::ZERO;
@@ -58,7 +59,8 @@ impl StallCheck {
                 () = timing.tick(timing.leader_check) => {}
             }
             retry_in = retry_in.saturating_sub(timing.leader_check);
-            let (membership, last) = (consensus.membership(), consensus.last_index());
+            let membership = consensus.membership();
+            let last = consensus.last_index();
             voters.retain(|node, _| membership.is_voter(*node));
             for (node, matched) in consensus.matched_indexes() {
                 if node != consensus.node() && membership.is_voter(node) {

@@ -11,14 +11,16 @@ const DOWNTIME_MS_MIN: u64 = 100;
 
 /// Runs until the node stops.
 pub(crate) async fn run(consensus: Consensus) {
-    let (clock, store) = (consensus.cluster_clock(), consensus.store());
+    let clock = consensus.cluster_clock();
+    let store = consensus.store();
     let mut logged_term = None;
     loop {
         consensus
             .timing()
             .tick(consensus.timing().probe_interval)
             .await;
-        let (lease, term) = (consensus.lease_clock().now(), Some(consensus.term()));
+        let lease = consensus.lease_clock().now();
+        let term = Some(consensus.term());
         clock.confirm_step(|now_ms| store.time_deviation_ms(now_ms, lease) <= STEP_MIN_MS);
         let now = clock.now();
         let is_outdated = store.cluster_version() >= ClusterVersion::CLUSTER_TIME

@@ -53,11 +53,9 @@ impl TopologyPublisher {
 
 /// Returns what this node's configuration adds to the replicated state, or changes in it.
 pub(crate) fn unpublished(local: &LocalMember) -> Option<Topology> {
-    let (known, config, node) = (
-        local.consensus.store().topology(),
-        &local.config,
-        local.consensus.node().0,
-    );
+    let known = local.consensus.store().topology();
+    let config = &local.config;
+    let node = local.consensus.node().0;
     let mut change = Topology::default();
     if *known.advertised.get(&node).unwrap_or(&Urls::default()) != config.urls {
         change.advertised.insert(node, config.urls.clone());

@@ -184,7 +184,8 @@ impl ClusterClock {
 
     /// Returns this node's clock, for a peer.
     pub(crate) fn reading(&self) -> ClockReading {
-        let (mut state, local) = (self.state.lock(), self.local());
+        let mut state = self.state.lock();
+        let local = self.local();
         let agreed_us = state.poll_voters(self.node, local);
         ClockReading {
             clock_us: local.steady_us.saturating_add(local.offset_us),
@@ -212,7 +213,8 @@ impl ClusterClock {
 
     /// Returns the time of the slowest voter, if a majority has responded.
     pub(crate) fn earliest_ms(&self) -> Option<u64> {
-        let (state, local) = (self.state.lock(), self.local());
+        let state = self.state.lock();
+        let local = self.local();
         let clocks = state.clocks(self.node, local);
         let earliest_us = clocks.iter().map(|it| it.max_us).min()?;
         (clocks.len() >= state.quorum()).then(|| local.time(earliest_us).as_millis() as u64)
@@ -234,7 +236,8 @@ impl ClusterClock {
 
     /// Returns the latest time that a step or a disagreement seen by this process has affected.
     pub(crate) fn doubtful_until_ms(&self) -> u64 {
-        let (mut state, local) = (self.state.lock(), self.local());
+        let mut state = self.state.lock();
+        let local = self.local();
         let now_ms = state.update(self.node, local).now_ms();
         let age_ms = state
             .disputed_at_us
@@ -258,7 +261,8 @@ impl ClusterClock {
 
     /// Returns by how many microseconds, at least, each peer's clock is ahead of this node's.
     pub(crate) fn peer_offsets_us(&self) -> Vec<(NodeId, i64)> {
-        let (mut state, local) = (self.state.lock(), self.local());
+        let mut state = self.state.lock();
+        let local = self.local();
         state.expire_samples(local);
         let ahead = |it: &Sample| {
             it.offset

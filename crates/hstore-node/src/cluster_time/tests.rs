@@ -30,7 +30,8 @@ struct Fixture(ClusterClock, Arc<SkewedClock>);
 
 impl Fixture {
     fn new(voters: &[u64]) -> Fixture {
-        let (started, skew_s) = (Instant::now(), AtomicI64::new(0));
+        let started = Instant::now();
+        let skew_s = AtomicI64::new(0);
         let wall = Arc::new(SkewedClock { started, skew_s });
         let clock = ClusterClock::new(NodeId(1), wall.clone());
         clock.state.lock().voters = voters.iter().copied().map(NodeId).collect();
@@ -99,7 +100,8 @@ async fn learner_adopts_the_agreed_time_of_a_leader_with_a_wrong_clock() {
 
 #[test]
 fn clock_in_a_note_is_current_however_old_the_note_is() {
-    let (mut note, seconds) = (b"\x08\x01".to_vec(), Duration::from_secs);
+    let mut note = b"\x08\x01".to_vec();
+    let seconds = Duration::from_secs;
     add_clock_to_note(&mut note, seconds(1000), seconds(10));
     let reading = ClockReading::from_note(&note, seconds(15)).unwrap();
     assert_eq!(reading.clock_us, 1_005_000_000);

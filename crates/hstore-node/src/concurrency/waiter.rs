@@ -187,7 +187,8 @@ impl Waiter {
             Reply::Range(found) => found.records.into_iter().next(),
             _ => None,
         });
-        let (own, first) = (found.next().flatten(), found.next().flatten());
+        let own = found.next().flatten();
+        let first = found.next().flatten();
         let token = match (created, own) {
             (true, _) => joined,
             (false, Some(own)) => {
@@ -214,8 +215,10 @@ impl Waiter {
         if own.value == *value {
             return Ok(());
         }
-        let (key, token) = (own.key.clone(), own.meta.create_revision);
-        let (principal, lease) = (&self.claim.principal, self.claim.lease.id());
+        let key = own.key.clone();
+        let token = own.meta.create_revision;
+        let principal = &self.claim.principal;
+        let lease = self.claim.lease.id();
         let proclaimed =
             self.writer
                 .proclaim(principal, key, token, value.clone(), lease, deadline);

@@ -108,7 +108,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn timer_is_delayed_only_while_the_gate_is_closed() {
         for (due, fired) in [(1, 5), (9, 9)] {
-            let (gate, started_at) = (Gate::default(), Instant::now());
+            let gate = Gate::default();
+            let started_at = Instant::now();
             let task = gate.clone().run(async {
                 assert!(Gate::current().is_some());
                 sleep(Duration::from_secs(due)).await;

@@ -146,7 +146,8 @@ impl Renewer {
         leader: LeaderId,
         deadline: Instant,
     ) -> Result<Option<Duration>, NodeError> {
-        let (term, node) = (leader.term.0, leader.node.0);
+        let term = leader.term.0;
+        let node = leader.node.0;
         let asking = async {
             loop {
                 match self.request_age(AgeRequest { lease, term, node }).await {
@@ -185,7 +186,8 @@ impl Renewer {
         };
         let now = self.consensus.lease_clock().now();
         let read = |machine: &Machine| {
-            let (unlogged, applied) = (self.unlogged.lock(), machine.lease_leader());
+            let unlogged = self.unlogged.lock();
+            let applied = machine.lease_leader();
             let has_all_renewals =
                 applied > named || applied == named && unlogged.leader() == named;
             let age_ms = machine.lease(request.lease).map(|state| {
@@ -206,7 +208,8 @@ impl Renewer {
     pub(crate) fn leadership(&self) -> Option<LeaderId> {
         let consensus = &self.consensus;
         let last = consensus.applied().borrow().last?;
-        let (term, node) = (last.term, last.leader);
+        let term = last.term;
+        let node = last.leader;
         let leads = consensus.leads_quorum() && node == consensus.node();
         (leads && term == consensus.term()).then_some(LeaderId { term, node })
     }

@@ -105,7 +105,8 @@ impl RenewalRounds {
 
 /// Runs one round. Returns its start time if the leader responded.
 async fn round(renewer: &Renewer, mut batch: Vec<Renewal>) -> Option<Instant> {
-    let (consensus, started_at) = (&renewer.consensus, Instant::now());
+    let consensus = &renewer.consensus;
+    let started_at = Instant::now();
     let now = consensus.lease_clock().now();
     // The local state predicts which leases the leader would decline, and saves them a round trip.
     // Below cluster version 2, that is all of them.

@@ -114,7 +114,8 @@ mod tests {
             let grant = Command::GrantLease(GrantLease { lease, ttl: 10 });
             [grant, Command::RenewLease { lease }]
         });
-        let (mut machine, mut view) = (Machine::default(), MemoryView::new());
+        let mut machine = Machine::default();
+        let mut view = MemoryView::new();
         for command in std::iter::once(Command::TakeOverLeases(LEADER)).chain(commands) {
             let bytes = Proposal::new(Principal::Node, command).encode();
             let Ok(_outcome) = machine.apply(&mut view, LogIndex(1), &bytes);
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn renewal_is_repeated_until_its_command_is_applied() {
-        let (machine, mut unlogged) = (machine(2), Unlogged::new(LEADER));
+        let machine = machine(2);
+        let mut unlogged = Unlogged::new(LEADER);
         assert_eq!(unlogged.record(&machine, 1, LeaseTime(10)), Some(10));
         let _lost = unlogged.command(LeaseTime(20));
         unlogged.record(&machine, 2, LeaseTime(30));
@@ -138,7 +140,8 @@ mod tests {
 
     #[test]
     fn clock_that_moves_backward_does_not_reopen_a_lease() {
-        let (machine, mut unlogged) = (machine(1), Unlogged::new(LEADER));
+        let machine = machine(1);
+        let mut unlogged = Unlogged::new(LEADER);
         assert_eq!(unlogged.record(&machine, 1, LeaseTime(4999)), Some(10));
         unlogged.command(LeaseTime(5000));
         assert_eq!(unlogged.record(&machine, 1, LeaseTime(4999)), None);
@@ -147,7 +150,8 @@ mod tests {
     #[test]
     fn renewals_beyond_the_limit_are_declined() {
         let count = RENEWALS_MAX as i64 + 1;
-        let (machine, mut unlogged) = (machine(count), Unlogged::new(LEADER));
+        let machine = machine(count);
+        let mut unlogged = Unlogged::new(LEADER);
         let recorded = (1..=count).filter_map(|id| unlogged.record(&machine, id, LeaseTime(0)));
         assert_eq!(recorded.count(), RENEWALS_MAX);
         assert_eq!(unlogged.backlog(), Backlog::Full);

@@ -81,7 +81,8 @@ struct Poll {
 
 impl Poll {
     fn leaves_quorum(&self, departure: Departure<'_>) -> bool {
-        let (membership, serves) = (&self.membership, |it| self.in_service.contains(&it));
+        let membership = &self.membership;
+        let serves = |it| self.in_service.contains(&it);
         match departure {
             Departure::Repair => membership.is_quorum(|it| serves(it) && it != self.asker),
             Departure::Removal(node) => membership.without(node).is_quorum(serves),
@@ -131,7 +132,8 @@ impl Members {
             Departure::Stop(_) | Departure::Removal(_) => Instant::now() + REQUEST_RETRY,
         };
         loop {
-            let (started_at, leaving) = (Instant::now(), self.announce_departure());
+            let started_at = Instant::now();
+            let leaving = self.announce_departure();
             let denial = if self.departures.load(SeqCst) > 1 {
                 Denial::Busy
             } else if self.poll(departure, self.can_serve()).await {
@@ -189,7 +191,8 @@ impl Members {
 
     /// Polls the voters, and returns whether their responses permit the departure.
     async fn poll(&self, departure: Departure<'_>, counts_itself: bool) -> bool {
-        let (asker, membership) = (self.consensus.node(), self.consensus.membership());
+        let asker = self.consensus.node();
+        let membership = self.consensus.membership();
         let nodes = membership.members.keys().copied();
         let mut responses: FuturesUnordered<_> = nodes
             .filter(|node| *node != asker && membership.is_voter(*node))

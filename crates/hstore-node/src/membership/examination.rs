@@ -111,8 +111,10 @@ impl Examiner {
         if self.consensus.avoids_leadership() {
             return false;
         }
-        let (own, membership) = (self.consensus.node(), self.consensus.membership());
-        let (directory, limit) = (self.rpc.directory(), self.consensus.timing().append);
+        let own = self.consensus.node();
+        let membership = self.consensus.membership();
+        let directory = self.rpc.directory();
+        let limit = self.consensus.timing().append;
         let test = |voter| async move {
             let kind = if excludes_leader {
                 kind::TEST_DISK

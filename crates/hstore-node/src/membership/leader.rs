@@ -319,7 +319,8 @@ impl Members {
     /// Prevents a retried join from re-adding a removed node, even after a leader change.
     fn check_not_removed(&self, newest: &Membership, node: NodeId) -> Result<(), OpError> {
         let store = self.consensus.store();
-        let (version, notices) = (store.cluster_version(), store.notices());
+        let version = store.cluster_version();
+        let notices = store.notices();
         let applied = self.consensus.applied();
         let applied = applied.borrow();
         if applied.removed.contains(&node) {

@@ -250,7 +250,8 @@ mod tests {
             (LeaderOp::CheckType(node, NodeType::Learner), 14, &[8, 2]),
             (LeaderOp::SetType(node, NodeType::Voter), 15, &[8, 2, 16, 1]),
         ] {
-            let (body, is_own) = (Bytes::from([&[1], fields].concat()), fields == own_report);
+            let body = Bytes::from([&[1], fields].concat());
+            let is_own = fields == own_report;
             assert_eq!(op.encode(is_own), (kind, body.clone()));
             assert_eq!(LeaderOp::decode(kind, &body), Ok((op, is_own)));
         }

@@ -21,7 +21,8 @@ impl LeaderPriorities {
         let mut priorities = BTreeMap::new();
         for item in text.split(',').filter(|_| text.trim() != "off") {
             let (name, priority) = item.split_once('=')?;
-            let (name, priority) = (name.trim(), priority.trim().parse().ok()?);
+            let name = name.trim();
+            let priority = priority.trim().parse().ok()?;
             if !is_node_name(name) || priorities.insert(name.to_owned(), priority).is_some() {
                 return None;
             }

@@ -50,8 +50,10 @@ impl Prober {
 
     /// Measures the clock of a peer whose release does not report it in its response to a probe.
     pub(crate) async fn read_clock_from_status(&self, peer: NodeId) {
-        let (clock, timing) = (self.consensus.cluster_clock(), self.consensus.timing());
-        let (sent_us, deadline) = (clock.steady_us(), Instant::now() + timing.probe_interval);
+        let clock = self.consensus.cluster_clock();
+        let timing = self.consensus.timing();
+        let sent_us = clock.steady_us();
+        let deadline = Instant::now() + timing.probe_interval;
         let response = self.rpc.call(peer, kind::STATUS, Bytes::new(), deadline);
         let report = response.await.ok().as_ref().and_then(decode_report);
         if let Some(reading) = report.and_then(|it| ClockReading::from_note(&it.note, it.uptime)) {

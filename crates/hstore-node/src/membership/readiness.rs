@@ -62,7 +62,8 @@ impl Members {
 
 /// Returns whether a peer responds to this leader, has caught up and supports the cluster version.
 pub(super) fn is_ready(consensus: &Consensus, monitor: &Monitor, node: NodeId) -> bool {
-    let (report, lag) = (monitor.report(node), consensus.replication_lag(node));
+    let report = monitor.report(node);
+    let lag = consensus.replication_lag(node);
     let version = consensus.store().cluster_version();
     consensus.is_responsive(node) && reports_ready(report.as_ref(), lag, version)
 }

@@ -58,7 +58,8 @@ impl Transfers {
         if !self.consensus.is_leader() {
             return Err(OpError::Retry);
         }
-        let (term, disk_problem) = (self.consensus.term(), self.consensus.disk().problem());
+        let term = self.consensus.term();
+        let disk_problem = self.consensus.disk().problem();
         let to = match reason {
             Reason::Operator(Some(to)) if to == self.consensus.node() => return Ok(Some(to)),
             Reason::Operator(Some(to)) => self.check_named(to).await?,
@@ -84,7 +85,8 @@ impl Transfers {
             self.report(reason, to, disk_problem.as_deref());
         } else {
             tracing::warn!(%to, "the successor did not take over the leadership in time");
-            let (mut failed, now) = (self.failed.lock(), Instant::now());
+            let mut failed = self.failed.lock();
+            let now = Instant::now();
             failed.retain(|_node, until| now < *until);
             let timing = self.consensus.timing();
             failed.insert(to, now + timing.with_election(timing.successor_pause));
@@ -127,7 +129,8 @@ impl Transfers {
 
     /// Checks an operator's choice like any other successor, and names what it lacks.
     async fn check_named(&self, to: NodeId) -> Result<NodeId, OpError> {
-        let (view, reason) = (self.view(), Reason::Operator(Some(to)));
+        let view = self.view();
+        let reason = Reason::Operator(Some(to));
         if !view.membership.members.contains_key(&to) {
             return Err(NodeError::MemberNotFound(to).into());
         }
@@ -176,7 +179,8 @@ impl Transfers {
     }
 
     fn view(&self) -> View {
-        let (leader, membership) = (self.consensus.node(), self.consensus.membership());
+        let leader = self.consensus.node();
+        let membership = self.consensus.membership();
         let mut links = self.monitor.reported_links();
         links.insert(leader, self.monitor.links());
         let priorities = LeaderPriorities::read(self.consensus.settings().borrow().options());

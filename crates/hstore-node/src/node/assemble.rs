@@ -103,7 +103,8 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         own_name: Mutex::new(config.name.as_str().into()),
         leader_state: leader_state.subscribe(),
     });
-    let (files, capacity) = (Arc::new(files), Arc::new(Capacity::new(&local, &monitor)));
+    let files = Arc::new(files);
+    let capacity = Arc::new(Capacity::new(&local, &monitor));
     let snapshot_inbox = SnapshotInbox::new(
         identity.cluster,
         consensus.snapshot_files().clone(),

@@ -42,7 +42,8 @@ impl Node {
     /// Returns the current statistics.
     pub fn health_stats(&self) -> HealthStats {
         let shared = &self.shared;
-        let (disk, detector) = (shared.consensus.disk(), shared.consensus.detector());
+        let disk = shared.consensus.disk();
+        let detector = shared.consensus.detector();
         HealthStats {
             linked_peers: shared.monitor.links(),
             failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
@@ -85,7 +86,8 @@ impl Node {
 
     /// Returns why this node's writes fail although it has a leader, if they do.
     pub fn write_problem(&self) -> Option<&'static str> {
-        let (consensus, monitor) = (&self.shared.consensus, &self.shared.monitor);
+        let consensus = &self.shared.consensus;
+        let monitor = &self.shared.monitor;
         let leader = consensus.leader()?;
         if !self.shared.blocking_voters.lock().is_empty()
             || monitor.report(leader).is_some_and(|it| it.cannot_commit)
@@ -133,7 +135,8 @@ impl Node {
     /// Returns whether a peer reaches this node before the deadline, or there is no other voter.
     /// A linearizable read does not show this, because it uses only outgoing connections.
     pub async fn is_reachable(&self, deadline: Instant) -> bool {
-        let (shared, demand) = (&self.shared, &self.shared.monitor.demand);
+        let shared = &self.shared;
+        let demand = &self.shared.monitor.demand;
         let membership = shared.consensus.membership();
         let mut voters: Vec<NodeId> = membership.members.keys().copied().collect();
         voters.retain(|node| *node != shared.identity.node && membership.is_voter(*node));

@@ -38,7 +38,8 @@ impl Node {
 
     /// Returns whether this node is a learner that serves clients, and not a joining voter.
     pub fn is_serving_learner(&self) -> bool {
-        let (shared, config) = (&self.shared, &self.shared.config);
+        let shared = &self.shared;
+        let config = &self.shared.config;
         config.serves_as_learner
             && self.is_learner()
             && (config.is_replica || shared.members.stays_learner(shared.identity.node))

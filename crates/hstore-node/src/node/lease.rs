@@ -84,7 +84,8 @@ impl Node {
         deadline: Instant,
         permit: Option<&Arc<ResponsePermit>>,
     ) -> Result<(Header, Option<Lease>), NodeError> {
-        let (shared, caller) = (&self.shared, principal.clone());
+        let shared = &self.shared;
+        let caller = principal.clone();
         let read = move |store: &Store| {
             // This comes first: once a lease is closed, its state includes all its renewals.
             let leader = |state: &Machine| state.is_lease_open(lease).then(|| state.lease_leader());
@@ -177,11 +178,9 @@ impl Node {
         &self,
         observer: impl Fn(&Store, &LeaseEnd<'_>) + Send + Sync + 'static,
     ) {
-        let (state, recovered, node) = (
-            self.leader_state(),
-            self.shared.barrier.recovered.subscribe(),
-            self.shared.identity.node,
-        );
+        let state = self.leader_state();
+        let recovered = self.shared.barrier.recovered.subscribe();
+        let node = self.shared.identity.node;
         self.shared.store().observe_lease_ends(move |store, end| {
             if state.borrow().leader == Some(node) && *recovered.borrow() == Recovered::Everything {
                 observer(store, end);

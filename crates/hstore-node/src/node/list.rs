@@ -135,7 +135,8 @@ impl List {
     /// Makes sure that the next record has its value. Call it whenever the client can take more.
     /// Returns false if that value has been compacted, and could not be retained.
     pub async fn load(&mut self) -> Result<bool, NodeError> {
-        let (now, shared) = (Instant::now(), &self.node.shared);
+        let now = Instant::now();
+        let shared = &self.node.shared;
         self.retained
             .take_if(|(_, until)| *until <= now || shared.capacity.is_disk_low());
         if self.has_become_slow(now) {
@@ -145,7 +146,8 @@ impl List {
         if self.records().next().is_none_or(is_loaded) {
             return Ok(true);
         }
-        let (mut positions, mut batch_bytes) = (Vec::new(), 0);
+        let mut positions = Vec::new();
+        let mut batch_bytes = 0;
         for (record, bytes) in self.records() {
             if batch_bytes > 0 && batch_bytes + bytes > BATCH_BYTES {
                 break;

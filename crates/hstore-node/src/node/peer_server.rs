@@ -68,7 +68,8 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
             }
             Class::Control => serve_control(&shared, from, duplex).await,
             Class::Forward => {
-                let (queue, traces) = (shared.queue.clone(), shared.remote_traces.clone());
+                let queue = shared.queue.clone();
+                let traces = shared.remote_traces.clone();
                 // A client expects to find its own write on the node that it wrote to.
                 let on_request =
                     |commits_early| shared.consensus.announce_next_commit(from, commits_early);

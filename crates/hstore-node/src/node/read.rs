@@ -146,7 +146,8 @@ impl Node {
             .await?;
         // The read stops when this future is dropped.
         let caller = Arc::new(());
-        let (txn, waiting) = (Arc::new(txn), Arc::downgrade(&caller));
+        let txn = Arc::new(txn);
+        let waiting = Arc::downgrade(&caller);
         let read = self.shared.read_within(
             principal,
             permit,

@@ -57,7 +57,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<Vec<String>, NodeError> {
         self.check_self_repair()?;
-        let (shared, quorum_deadline) = (&self.shared, deadline.min(Instant::now() + QUORUM_WAIT));
+        let shared = &self.shared;
+        let quorum_deadline = deadline.min(Instant::now() + QUORUM_WAIT);
         self.caught_up(quorum_deadline).await?;
         if shared.store().stats().compacted < revision {
             return Err(NodeError::Invalid(

@@ -82,7 +82,8 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
     }
     tracing::warn!("rejoining under a new ID");
     let successor = retry(|deadline| add_successor(&shared, incarnation, deadline)).await;
-    let (node, now) = (shared.identity.node, shared.env.clock.since_epoch());
+    let node = shared.identity.node;
+    let now = shared.env.clock.since_epoch();
     shared
         .files
         .update_history(|it| it.record_replacement(node, reason, now))

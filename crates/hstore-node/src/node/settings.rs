@@ -87,12 +87,12 @@ impl Node {
         value: Option<&str>,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        let (name, value) = (name.to_owned(), value.map(str::to_owned));
-        let (expected, changes) = (None, Vec::new());
-        let (command, option) = (
-            ChangeSettings { expected, changes },
-            SetOption { name, value },
-        );
+        let name = name.to_owned();
+        let value = value.map(str::to_owned);
+        let expected = None;
+        let changes = Vec::new();
+        let command = ChangeSettings { expected, changes };
+        let option = SetOption { name, value };
         let changed = self.change_options(principal, command, vec![option], deadline);
         changed.await.map(drop)
     }
@@ -132,7 +132,8 @@ impl Node {
         check_priorities(&options, &membership)?;
         self.shared.check_window_length(&options)?;
         // Names are changed before types.
-        let (mut renames, mut types) = (Vec::new(), Vec::new());
+        let mut renames = Vec::new();
+        let mut types = Vec::new();
         for change in &command.changes {
             match (change.node, &change.value) {
                 (Some(node), Some(SettingValue::Type(kind))) => {
@@ -181,7 +182,8 @@ impl Node {
             ));
         }
         for change in changes {
-            let (key, is_set) = (change.key, change.value.is_some());
+            let key = change.key;
+            let is_set = change.value.is_some();
             let is_member = |node| membership.members.contains_key(&node);
             if is_set && let Some(node) = change.node.filter(|node| !is_member(*node)) {
                 return Err(NodeError::MemberNotFound(node));
@@ -306,7 +308,8 @@ mod tests {
         assert_eq!(check(&[(1, "n3")]), Ok(()));
         assert_eq!(check(&[(1, "n1")]), Ok(()));
         assert_eq!(check(&[(1, "n2"), (2, "n1")]), Ok(()));
-        let (name, holder) = ("n2".to_owned(), NodeId(2));
+        let name = "n2".to_owned();
+        let holder = NodeId(2);
         let taken = NodeError::NameTaken { name, holder };
         assert_eq!(check(&[(1, "n2")]), Err(taken));
     }

@@ -30,9 +30,8 @@ impl Node {
         {
             return Ok(vec![stamp]);
         }
-        let (is_single, read) = (changes.len() == 1, move |store: &Store| {
-            store.stamps(&changes)
-        });
+        let is_single = changes.len() == 1;
+        let read = move |store: &Store| store.stamps(&changes);
         if is_single {
             return self.shared.read_short(deadline, read).await;
         }

@@ -93,7 +93,8 @@ async fn start(
     let (identity, replacement, history, mut storage) =
         open_directory(&config, &env, &identity_executor).await?;
     let shutdown = Shutdown::new(history.may_restart(env.clock.since_epoch()));
-    let (fence, repairs) = (Fence::default(), std::mem::take(&mut storage.repairs));
+    let fence = Fence::default();
+    let repairs = std::mem::take(&mut storage.repairs);
     if let Some(loss) = storage.loss.take() {
         fence.raise(Cause::Damage(loss));
     } else if matches!(replacement, Progress::Fenced(_)) {
@@ -192,7 +193,8 @@ async fn find_place_in_cluster(shared: &Shared) -> Result<(), StartError> {
 
 /// Refuses to take the name of another member, which suggests that the directories were mixed up.
 fn check_new_name(shared: &Shared) -> Result<(), StartError> {
-    let (name, mut members) = (&shared.config.name, shared.consensus.membership().members);
+    let name = &shared.config.name;
+    let mut members = shared.consensus.membership().members;
     if let Some(own) = members.remove(&shared.identity.node)
         && own.startup_name() != name
         && members
@@ -234,9 +236,11 @@ async fn open_directory(
     env: &Env,
     executor: &Executor,
 ) -> Result<(Identity, Progress, History, Storage), StartError> {
-    let (config, env) = (config.clone(), env.clone());
+    let config = config.clone();
+    let env = env.clone();
     let open = move || {
-        let (disk, dir) = (&*env.disk, &config.data_dir);
+        let disk = &*env.disk;
+        let dir = &config.data_dir;
         let mut identity = Identity::read(disk, dir)?.ok_or(StartError::NoIdentity)?;
         if identity.stage == Stage::Unassigned {
             return Err(StartError::NoCluster);

@@ -46,7 +46,8 @@ impl Node {
 
     /// Announces a stop. Unless it is forced, fails if the cluster would lose its quorum.
     pub async fn prepare_stop(&self, is_forced: bool) -> Result<Leaving, NodeError> {
-        let (members, own) = (&self.shared.members, [self.shared.identity.node]);
+        let members = &self.shared.members;
+        let own = [self.shared.identity.node];
         if is_forced {
             return Ok(members.announce_departure());
         }

@@ -56,7 +56,9 @@ pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
         repair::follow_settings(&shared.repair, source);
         start_repair(shared).await;
     }
-    let (tasks, consensus, workers) = (&shared.tasks, &shared.consensus, startup.workers);
+    let tasks = &shared.tasks;
+    let consensus = &shared.consensus;
+    let workers = startup.workers;
     tasks.spawn_critical("state changes", consensus.clone().publish_changes());
     tasks.spawn_critical("proposer", workers.proposer.run());
     tasks.spawn_critical("read rounds", workers.read_rounds.run());
@@ -95,11 +97,11 @@ pub(super) async fn start_repair(shared: &Shared) {
 }
 
 fn spawn_watches_and_leases(shared: &Shared) {
-    let (tasks, hub, history) = (&shared.tasks, shared.hub.clone(), shared.history_source());
-    let (applied, interval) = (
-        shared.consensus.applied(),
-        shared.config.watch_progress_interval,
-    );
+    let tasks = &shared.tasks;
+    let hub = shared.hub.clone();
+    let history = shared.history_source();
+    let applied = shared.consensus.applied();
+    let interval = shared.config.watch_progress_interval;
     tasks.spawn_critical(
         "watch tail",
         run_tail(hub.clone(), history.clone(), applied, interval),
@@ -110,7 +112,8 @@ fn spawn_watches_and_leases(shared: &Shared) {
 }
 
 fn spawn_membership(shared: &Shared, leader_state: watch::Sender<LeaderState>) {
-    let (tasks, consensus) = (&shared.tasks, || shared.consensus.clone());
+    let tasks = &shared.tasks;
+    let consensus = || shared.consensus.clone();
     let parts = task!(shared => ReconcilerParts(
         consensus, local, files, members, proposer, router, rpc, shutdown, tasks
     ));
@@ -135,7 +138,8 @@ fn spawn_membership(shared: &Shared, leader_state: watch::Sender<LeaderState>) {
 }
 
 fn spawn_leadership(shared: &Shared) {
-    let (tasks, consensus) = (&shared.tasks, || shared.consensus.clone());
+    let tasks = &shared.tasks;
+    let consensus = || shared.consensus.clone();
     tasks.spawn_critical(
         "elections",
         consensus().run_elections(shared.rpc.clone(), tasks.clone()),
@@ -155,7 +159,8 @@ fn spawn_leadership(shared: &Shared) {
 }
 
 fn spawn_health(shared: &Shared) {
-    let (tasks, transfers) = (&shared.tasks, shared.transfers.clone());
+    let tasks = &shared.tasks;
+    let transfers = shared.transfers.clone();
     let probes = task!(shared => Probes(consensus, monitor, capacity, prober));
     tasks.spawn_critical("probes", probes.run());
     tasks.spawn_critical(
@@ -173,7 +178,8 @@ fn spawn_health(shared: &Shared) {
 }
 
 fn spawn_storage(shared: &Shared, flusher: Executor) {
-    let (tasks, compactor) = (&shared.tasks, shared.env.executors.executor("compact"));
+    let tasks = &shared.tasks;
+    let compactor = shared.env.executors.executor("compact");
     let store = || task!(shared => StoreMaintenance(consensus, local, capacity, shutdown));
     tasks.spawn_critical("flusher", store().flush(flusher.clone()));
     tasks.spawn_critical("compaction", store().compact(compactor.clone()));

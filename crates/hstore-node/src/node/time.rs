@@ -128,7 +128,8 @@ impl Node {
         } else {
             TimeStatus::Agreed
         };
-        let (ms, status) = (now.now_ms(), Some(status));
+        let ms = now.now_ms();
+        let status = Some(status);
         let store = self.shared.store();
         store.clock_history_until(WallTime { ms, status }, self.running_time())
     }

@@ -11,7 +11,8 @@ impl Node {
     /// Measures the limits without blocking. Omits the replicated ones while an entry is being
     /// applied.
     pub fn usage(&self) -> Vec<Usage> {
-        let (shared, store) = (&self.shared, self.shared.store());
+        let shared = &self.shared;
+        let store = self.shared.store();
         let quota_bytes = shared.local.effective().quota_bytes.unwrap_or(0);
         let index_max = shared.config.index_bytes_max;
         let mut all = store.try_with_machine(Machine::usage).unwrap_or_default();

@@ -74,7 +74,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_stall_is_no_backlog() {
-        let (mut baseline, before) = (Baseline::default(), Instant::now());
+        let mut baseline = Baseline::default();
+        let before = Instant::now();
         tokio::time::advance(Duration::from_secs(1)).await;
         let after = Instant::now();
         for (sent_at, is_late, expected) in [

@@ -254,7 +254,8 @@ impl Directory {
             self.state.lock().working.insert(to, address);
             Ok(connection)
         };
-        let (mut waiting, mut running) = (addresses.into_iter(), FuturesUnordered::new());
+        let mut waiting = addresses.into_iter();
+        let mut running = FuturesUnordered::new();
         let mut failure = None;
         loop {
             running.extend(waiting.next().map(dial));
@@ -392,7 +393,8 @@ mod tests {
     /// Returns the directory of node 1, whose peers all report that it was removed.
     fn directory() -> Directory {
         let transport = DialFn(|| {
-            let (code, reason) = (ErrorCode::NodeRemoved, "removed".to_owned());
+            let code = ErrorCode::NodeRemoved;
+            let reason = "removed".to_owned();
             Err(TransportError::Refused { code, reason })
         });
         let directory = Directory::new(first_node(), Arc::new(transport), Shutdown::default());
@@ -434,7 +436,8 @@ mod tests {
 
     #[test]
     fn applied_member_is_admitted_despite_old_membership_index() {
-        let (directory, hello) = (directory(), hello(1, 2, 200, 1, Some(0)));
+        let directory = directory();
+        let hello = hello(1, 2, 200, 1, Some(0));
         assert_eq!(directory.admit(&hello), Ok(()));
         directory.set_applied(Arc::new(voters(11, &[1])));
         let removed = AcceptError::Removed(NodeId(2));
@@ -443,10 +446,13 @@ mod tests {
 
     #[tokio::test]
     async fn hint_alternates_with_the_recorded_address_until_the_member_moves() {
-        let (directory, mut membership) = (directory(), voters(10, &[1, 2]));
+        let directory = directory();
+        let mut membership = voters(10, &[1, 2]);
         directory.set_membership(&membership);
         let address = |node| directory.state.lock().address_of(NodeId(node)).cloned();
-        let (own, recorded, hint) = (address(1), address(2), Some("hint:1".to_owned()));
+        let own = address(1);
+        let recorded = address(2);
+        let hint = Some("hint:1".to_owned());
         for node in 1..=3 {
             directory.hint_address(NodeId(node), "hint:1".to_owned());
         }

@@ -113,7 +113,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn minimum_follows_a_slower_link_within_eight_round_trips() {
-        let (mut minimum, slow) = (RttMinimum::default(), Duration::from_millis(40));
+        let mut minimum = RttMinimum::default();
+        let slow = Duration::from_millis(40);
         minimum.record(Instant::now());
         for _ in 0..8 {
             assert_eq!(minimum.get(), Some(Duration::ZERO));
@@ -125,7 +126,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn busy_neighbor_counts_as_distant_only_if_it_stays_slow() {
-        let (mut minimum, busy) = (RttMinimum::default(), Duration::from_millis(2));
+        let mut minimum = RttMinimum::default();
+        let busy = Duration::from_millis(2);
         minimum.record(Instant::now());
         for expected in [HOST_TIME, busy] {
             for _ in 0..40 {

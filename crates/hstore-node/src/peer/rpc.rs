@@ -340,7 +340,8 @@ mod tests {
     fn setup(delay_fn: DelayFn) -> (RpcClient, Arc<Mutex<usize>>) {
         let tasks = Tasks::new(Shutdown::default(), 1, None);
         let opened = Arc::new(Mutex::new(0));
-        let (peers, count) = (tasks.clone(), opened.clone());
+        let peers = tasks.clone();
+        let count = opened.clone();
         let transport = DialFn(move || {
             let (near, far) = Duplex::pair();
             *count.lock() += 1;

@@ -174,9 +174,12 @@ mod tests {
         round_trip_ms: impl Fn(Duration) -> u64,
     ) -> (f64, Duration) {
         let period = Duration::from_secs(5);
-        let (from, until) = (Instant::now() + period, Instant::now() + 2 * period);
-        let (mut idle_at, mut receipts) = (Instant::now(), VecDeque::new());
-        let (mut used, mut queue_max) = (Duration::ZERO, Duration::ZERO);
+        let from = Instant::now() + period;
+        let until = Instant::now() + 2 * period;
+        let mut idle_at = Instant::now();
+        let mut receipts = VecDeque::new();
+        let mut used = Duration::ZERO;
+        let mut queue_max = Duration::ZERO;
         loop {
             let now = Instant::now();
             while now < until && window.has_room() {

@@ -56,7 +56,8 @@ pub(super) struct Batcher {
 impl Batcher {
     pub(super) fn push(&mut self, pending: PendingProposal, now: Instant) {
         self.account(&pending);
-        let (client, is_internal) = (pending.share.client, pending.share.is_internal());
+        let client = pending.share.client;
+        let is_internal = pending.share.is_internal();
         let is_light = !self.heavy.contains_key(&client);
         // Behind even one heavy proposal, a light one would wait for the window to open.
         let burst = if is_light { LIGHT_BACKLOG_MAX } else { 0 };
@@ -111,7 +112,8 @@ impl Batcher {
     ) -> Vec<PendingProposal> {
         let bytes_max = bytes_max.min(BATCH_BYTES_MAX);
         let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PROPOSALS_MAX));
-        let (mut bytes, mut room) = (0, pipeline.room());
+        let mut bytes = 0;
+        let mut room = pipeline.room();
         while let Some(next) = self.next(room) {
             let size = next.bytes.len();
             let full = bytes + size > bytes_max || batch.len() >= BATCH_PROPOSALS_MAX;
@@ -214,7 +216,8 @@ mod tests {
 
     #[test]
     fn light_client_passes_smaller_proposals_that_wait_for_the_window() {
-        let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+        let mut batcher = Batcher::default();
+        let mut pipeline = Pipeline::for_frames();
         let _first = push(&mut batcher, 1, WINDOW_MIN);
         batcher.take(&pipeline);
         pipeline.submit(WINDOW_MIN, 1, Duration::ZERO);
@@ -234,7 +237,8 @@ mod tests {
             (Command::ReleaseNode { node: NodeId(1) }, 0),
             (Command::RevokeLease { lease: 1 }, 3),
         ] {
-            let (mut batcher, pipeline) = (Batcher::default(), Pipeline::for_frames());
+            let mut batcher = Batcher::default();
+            let pipeline = Pipeline::for_frames();
             let _backlog = [20_000; 3].map(|cost| push(&mut batcher, 7, cost));
             let proposal = Proposal::new(Principal::Anonymous, command);
             let share = ClientId(7)
@@ -257,7 +261,8 @@ mod tests {
             (Share::internal(), 2, false),
             (Share::evaluated(), 2, false),
         ] {
-            let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+            let mut batcher = Batcher::default();
+            let mut pipeline = Pipeline::for_frames();
             for _ in 0..writes {
                 push_share(&mut batcher, share);
                 tokio::time::advance(CLIENT_MEMORY / 2).await;
@@ -271,7 +276,8 @@ mod tests {
 
     #[test]
     fn heavy_client_is_held_to_the_window_only_beside_a_light_one() {
-        let (mut batcher, mut pipeline) = (Batcher::default(), Pipeline::for_frames());
+        let mut batcher = Batcher::default();
+        let mut pipeline = Pipeline::for_frames();
         let take = |batcher: &mut Batcher, pipeline: &Pipeline| -> Vec<u64> {
             let batch = batcher.take(pipeline);
             batch.iter().map(|it| it.share.client.0).collect()

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn clients_receive_equal_cost_whatever_their_backlog() {
         let mut queue = FairQueue::default();
-        let (costs, mut received) = ([300, 10_000, 1000], [0; 3]);
+        let costs = [300, 10_000, 1000];
+        let mut received = [0; 3];
         for (client, backlog) in [(0, 2000), (1, 100), (2, 2)] {
             for _ in 0..backlog {
                 push(&mut queue, client, costs[client as usize]);

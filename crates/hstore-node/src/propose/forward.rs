@@ -110,7 +110,8 @@ impl ForwardStream {
         let now = Instant::now();
         let frame = self.next_frame;
         self.next_frame += 1;
-        let (mut unresolved, mut cost) = (0, 0);
+        let mut unresolved = 0;
+        let mut cost = 0;
         let mut items = Vec::with_capacity(batch.len());
         for pending in batch {
             let id = self.first_id + self.in_flight.len() as u64;

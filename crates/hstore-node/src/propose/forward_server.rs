@@ -93,7 +93,8 @@ async fn send_results(
 ) -> Result<(), SendError<Bytes>> {
     let mut results = results.into_iter();
     while !results.as_slice().is_empty() {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         while items.len() < RESULTS_MAX
             && bytes < RESULT_BYTES_MAX
             && let Some((id, result)) = results.next()

@@ -214,9 +214,13 @@ mod tests {
     /// Keeps the window full on a link that takes 2 ms per batch. Returns the highest latency and
     /// the fraction of the link's capacity that was used.
     async fn saturate(round_trip: Duration) -> (Duration, f64) {
-        let (mut pipeline, mut in_flight) = (Pipeline::for_entries(), VecDeque::new());
-        let (start, service, batches) = (Instant::now(), Duration::from_millis(2), 30_000);
-        let (mut busy_until, mut highest) = (start, Duration::ZERO);
+        let mut pipeline = Pipeline::for_entries();
+        let mut in_flight = VecDeque::new();
+        let start = Instant::now();
+        let service = Duration::from_millis(2);
+        let batches = 30_000;
+        let mut busy_until = start;
+        let mut highest = Duration::ZERO;
         for _ in 0..batches {
             while pipeline.room() > 0 {
                 busy_until = busy_until.max(Instant::now()) + service;
@@ -251,7 +255,8 @@ mod tests {
         pipeline: &mut Pipeline,
         sync_ms: impl Fn(u64) -> u64,
     ) -> (u64, Duration) {
-        let (start, syncs) = (Instant::now(), 2_000);
+        let start = Instant::now();
+        let syncs = 2_000;
         let mut total = 0;
         for nth in 0..syncs {
             let mut batches = Vec::new();

@@ -368,11 +368,10 @@ impl Proposer {
                 continue;
             }
             let cost = batch.iter().map(|pending| pending.share.cost).sum();
-            let (consensus, submission) = (
-                self.consensus.clone(),
-                self.pipeline
-                    .submit(cost, batch.len(), self.consensus.round_trip()),
-            );
+            let consensus = self.consensus.clone();
+            let submission = self
+                .pipeline
+                .submit(cost, batch.len(), self.consensus.round_trip());
             self.in_flight.push(Box::pin(async move {
                 let result = replicate(&consensus, &batch).await;
                 (batch, submission, result)

@@ -274,7 +274,8 @@ impl Queue {
     }
 
     pub(crate) fn usage(&self) -> [Usage; 3] {
-        let (bytes_max, calls_max) = (self.limits.bytes_max, self.limits.bytes_max / 2);
+        let bytes_max = self.limits.bytes_max;
+        let calls_max = self.limits.bytes_max / 2;
         [
             capacity::PENDING_WRITES.usage(self.waiting(), self.limits.proposals_max),
             capacity::PENDING_WRITE_BYTES

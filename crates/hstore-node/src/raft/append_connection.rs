@@ -216,7 +216,8 @@ impl AppendReader {
             payloads = Box::pin(self.reassemble(&header.fragmented)).await?;
             header = decode(&payloads.remove(0))?;
         }
-        let (is_notice, lineage) = (header.is_notice, std::mem::take(&mut header.lineage));
+        let is_notice = header.is_notice;
+        let lineage = std::mem::take(&mut header.lineage);
         let request = wire::decode_append(header, payloads);
         if request.is_none() {
             tracing::warn!("closing peer connection: malformed append");

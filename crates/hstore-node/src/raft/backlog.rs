@@ -74,9 +74,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entry_has_the_time_of_its_last_append() {
-        let (backlog, start) = (Backlog::default(), Instant::now());
+        let backlog = Backlog::default();
+        let start = Instant::now();
         let hold = |from| {
-            let (from, bytes_max) = (LogIndex(from), 0);
+            let from = LogIndex(from);
+            let bytes_max = 0;
             backlog.set_hold(Some(Hold { from, bytes_max }));
         };
         let seconds = |index| Some((backlog.appended_at(LogIndex(index))? - start).as_secs());

@@ -84,7 +84,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_follows_the_longest_delay_of_either_node_and_decays() {
-        let (mut state, [own, leader, other]) = (DetectorState::default(), [1, 2, 3].map(NodeId));
+        let mut state = DetectorState::default();
+        let [own, leader, other] = [1, 2, 3].map(NodeId);
         for (node, delay_ms) in [(leader, 100), (leader, 30), (own, 60), (other, 400)] {
             state.record_delay(node, Duration::from_millis(delay_ms));
         }

@@ -38,7 +38,8 @@ impl Consensus {
         let mut timeout = election;
         // When the election in which this node has voted would have ended with fast disks.
         let mut election_end = None;
-        let (mut skipped, mut has_postponed) = (0, false);
+        let mut skipped = 0;
+        let mut has_postponed = false;
         let mut due = Instant::now();
         if !self.is_sole_voter() {
             due += election + jitter();
@@ -107,7 +108,8 @@ impl Consensus {
     /// Returns whether this leader was elected so recently that a healthy member may not have
     /// responded to it yet.
     pub(crate) fn is_newly_elected(&self) -> bool {
-        let (current, elected) = (self.vote(), self.contact.lock().elected);
+        let current = self.vote();
+        let elected = self.contact.lock().elected;
         let limit = self.timing.with_sync(self.timing.election);
         elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < limit)
     }
@@ -161,7 +163,8 @@ impl Consensus {
         let deadline = Instant::now() + self.timing.lease;
         let members = self.membership().members.into_keys();
         for peer in members.filter(|peer| *peer != self.node) {
-            let (rpc, request) = (rpc.clone(), request.clone());
+            let rpc = rpc.clone();
+            let request = request.clone();
             tasks.spawn("announce resignation", async move {
                 // A follower that misses it waits for its lease to expire.
                 let _missed = rpc.call(peer, kind::TRANSFER, request, deadline).await;

@@ -43,7 +43,8 @@ impl Consensus {
         if theirs.is_empty() || !self.is_newest(vote) || Bug::HistoryNotCompared.is_enabled() {
             return;
         }
-        let (lineage, last) = (&self.log.lineage, self.log.bounds().1.map(raft_log_id));
+        let lineage = &self.log.lineage;
+        let last = self.log.bounds().1.map(raft_log_id);
         if let Some(id) = last.and_then(|last| lineage.find_reused(last, theirs)) {
             self.fence
                 .raise(Cause::OtherHistory(core_log_id(&id).index));

@@ -129,7 +129,8 @@ impl LeaseClock {
     pub(super) fn on_apply(&self, time: LeaseTime, own: bool, next_expiry: Option<LeaseTime>) {
         {
             let mut anchor = self.anchor.lock();
-            let (now, read) = (Instant::now(), anchor.read());
+            let now = Instant::now();
+            let read = anchor.read();
             if !own || time > read {
                 (anchor.time, anchor.at) = (time, now);
                 if !own {

@@ -60,7 +60,8 @@ impl Lineage {
 
     /// Records the first entry that this node has proposed since its election.
     pub(super) fn begin(&self, previous: RaftLogId, first: RaftLogId) {
-        let (previous, first) = (encode_log_id(&previous), encode_log_id(&first));
+        let previous = encode_log_id(&previous);
+        let first = encode_log_id(&first);
         self.add(&[Tenure {
             previous,
             first,
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn only_the_tenures_in_the_log_are_compared() {
-        let (own, restored) = (Lineage::new(&[], 7), Lineage::new(&[], 8));
+        let own = Lineage::new(&[], 7);
+        let restored = Lineage::new(&[], 8);
         own.begin(id(1, 9), id(2, 10));
         own.begin(id(1, 9), id(3, 10));
         own.begin(id(2, 20), id(4, 21));

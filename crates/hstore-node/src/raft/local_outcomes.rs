@@ -22,7 +22,8 @@ pub(crate) struct LocalOutcomes(Arc<Mutex<VecDeque<(LogId, Subscriber)>>>);
 
 impl LocalOutcomes {
     pub(crate) fn subscribe(&self, entry: LogIdWire) -> oneshot::Receiver<Vec<Outcome>> {
-        let (id, (tx, rx)) = (core_log_id(&decode_log_id(entry)), oneshot::channel());
+        let id = core_log_id(&decode_log_id(entry));
+        let (tx, rx) = oneshot::channel();
         let mut waiting = self.0.lock();
         waiting.retain(|(other, subscriber)| other.index < id.index && !subscriber.is_closed());
         waiting.push_back((id, tx));

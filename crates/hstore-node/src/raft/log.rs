@@ -227,7 +227,8 @@ impl Log {
     /// The range must be in the log. Entries needed for replication or apply are not purged, so a
     /// missing entry stops the node.
     pub(super) async fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let (entries, index) = (self.try_read(start, end).await?, LogIndex(start));
+        let entries = self.try_read(start, end).await?;
+        let index = LogIndex(start);
         self.decode(entries.ok_or_else(|| self.writer.fail(&WalError::Purged { index }))?)
     }
 
@@ -339,7 +340,8 @@ impl Log {
         entries_max: u64,
         bytes_max: u64,
     ) -> io::Result<u64> {
-        let (writer, hold) = (self.writer.clone(), self.backlog.hold());
+        let writer = self.writer.clone();
+        let hold = self.backlog.hold();
         let find = move || {
             let from = writer.keep_from(upto, entries_max, bytes_max);
             let held = hold.map(|hold| {
@@ -421,7 +423,8 @@ impl RaftLogReader<TypeConfig> for Log {
             start..end
         };
         let collect = async {
-            let (mut own, mut next) = (Vec::new(), start.max(proposed.start));
+            let mut own = Vec::new();
+            let mut next = start.max(proposed.start);
             while next < end.min(proposed.end) {
                 let entries = self.read(next, end.min(proposed.end)).await?;
                 next += entries.len() as u64;

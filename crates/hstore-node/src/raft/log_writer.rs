@@ -341,7 +341,8 @@ impl LogWriter {
         }
         if let (Ok(()), Some(wal), false) = (&result, wal.as_mut(), unsynced) {
             result = wal.sync_and_seal().map_err(|error| self.fail(&error));
-            let (stats, mut queue) = (wal.stats(), self.queue.lock());
+            let stats = wal.stats();
+            let mut queue = self.queue.lock();
             queue.stats = stats;
             queue.batches += 1;
             if result.is_ok() {

@@ -209,7 +209,8 @@ impl Consensus {
 
     /// Waits until a follower has synced every entry that this leader has now. Cancel safe.
     pub(crate) async fn replicated_to(&self, node: NodeId) {
-        let (target, mut data) = (self.log.last(), self.raft.data_metrics());
+        let target = self.log.last();
+        let mut data = self.raft.data_metrics();
         self.followers.need_sync(node);
         loop {
             let matched = {

@@ -207,7 +207,8 @@ impl Client {
 
     /// Opens the connection of a stream. Gives up early if that stream keeps the log from being purged.
     async fn connect(&mut self, vote: Vote, pacer: &Pacer) -> Result<AppendConnection, RpcError> {
-        let (start, directory) = (Instant::now(), self.network.rpc.directory());
+        let start = Instant::now();
+        let directory = self.network.rpc.directory();
         let purge_waits = async {
             while !pacer.delays_purge() {
                 pacer.changed().await;

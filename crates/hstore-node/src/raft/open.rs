@@ -57,12 +57,16 @@ impl ConsensusBuilder<'_> {
             machine.snapshots.clone(),
             machine.node,
         );
-        let (applied, settings) = (machine.applied.subscribe(), machine.settings.subscribe());
+        let applied = machine.applied.subscribe();
+        let settings = machine.settings.subscribe();
         let trust = machine.trust.subscribe();
         let auth = machine.auth.subscribe();
-        let (replies, outcomes) = (machine.replies.clone(), machine.outcomes.clone());
-        let (store, snapshots) = (machine.store.clone(), machine.snapshots.clone());
-        let (clock, timeline) = (machine.clock.clone(), machine.timeline.clone());
+        let replies = machine.replies.clone();
+        let outcomes = machine.outcomes.clone();
+        let store = machine.store.clone();
+        let snapshots = machine.snapshots.clone();
+        let clock = machine.clock.clone();
+        let timeline = machine.timeline.clone();
         let timing = Arc::new(Timing::new(self.config));
         let network = Network {
             rpc,
@@ -126,12 +130,16 @@ impl ConsensusBuilder<'_> {
 
     /// Wraps the storage in openraft's interfaces.
     pub(super) fn wrap(&self, storage: Storage) -> Result<(Log, StateMachine), StartError> {
-        let (executors, shutdown) = (&self.env.executors, || self.shutdown.clone());
+        let executors = &self.env.executors;
+        let shutdown = || self.shutdown.clone();
         let log_executor = executors.executor("log");
         let snapshot_executor = executors.executor("snapshot");
-        let (wal, recovered, store) = (storage.wal, storage.recovered, storage.store);
+        let wal = storage.wal;
+        let recovered = storage.recovered;
+        let store = storage.store;
         let timeline = Timeline::new(self.config.is_tracing);
-        let (reader, remover) = (wal.reader(), executors.executor("old log"));
+        let reader = wal.reader();
+        let remover = executors.executor("old log");
         let writer = LogWriter::new(
             wal,
             recovered.vote.clone(),
@@ -141,7 +149,8 @@ impl ConsensusBuilder<'_> {
             timeline.clone(),
         );
         // The watermark can cover only synced entries.
-        let (hook_writer, synced_writer) = (writer.clone(), writer.clone());
+        let hook_writer = writer.clone();
+        let synced_writer = writer.clone();
         let store = store.with_capture_hook(move || hook_writer.sync_deferred());
         let store = Arc::new(store.with_watermark(move || synced_writer.synced()));
         let log = Log::new(
@@ -153,7 +162,8 @@ impl ConsensusBuilder<'_> {
             self.lineage.clone(),
         )
         .map_err(|error| codec_error(&error))?;
-        let (disk, dir) = (storage.setup.disk, storage.setup.snapshots);
+        let disk = storage.setup.disk;
+        let dir = storage.setup.snapshots;
         let (last, membership) = store.applied();
         let (time, next_expiry) = store.lease_clock();
         let machine = StateMachine {

@@ -328,7 +328,8 @@ mod tests {
         }
 
         fn push(&mut self, prev: u64, end: u64, commit: u64) -> String {
-            let (request, voters) = (request(prev, end, commit), [[1, 2, 3].into()]);
+            let request = request(prev, end, commit);
+            let voters = [[1, 2, 3].into()];
             self.pacer.push(request, &voters);
             self.sent()
         }

@@ -139,7 +139,8 @@ impl<'a> Recovery<'a> {
     }
 
     fn find_snapshot(&mut self) -> Result<(), StartError> {
-        let (disk, dir) = (&*self.setup.disk, &self.setup.snapshots);
+        let disk = &*self.setup.disk;
+        let dir = &self.setup.snapshots;
         disk.create_dir_all(dir)
             .map_err(|error| StartError::Disk(error.to_string()))?;
         snapshot::remove_unfinished(disk, dir).map_err(store_error)?;
@@ -210,7 +211,8 @@ impl<'a> Recovery<'a> {
 
     /// Returns the log with its state, or fails if the vote or the end of the log is unknown.
     fn find_log(&self, has_voted: bool) -> Result<(FoundLog, Recovered), StartError> {
-        let (disk, dir) = (&*self.setup.disk, self.wal_dir());
+        let disk = &*self.setup.disk;
+        let dir = self.wal_dir();
         // A member has voted or followed a leader, unless it was restored, with a snapshot of term 0.
         let is_restored = self.covered().is_some_and(|id| id.term == Term(0));
         let needs_log = has_voted || self.identity.stage == Stage::Member && !is_restored;
@@ -283,7 +285,8 @@ impl<'a> Recovery<'a> {
         salvage: &Salvage,
         damage: &WalError,
     ) -> Result<(Wal, Recovered), StartError> {
-        let (disk, copies) = (&*self.setup.disk, self.config.data_dir.join(COPIES_DIR));
+        let disk = &*self.setup.disk;
+        let copies = self.config.data_dir.join(COPIES_DIR);
         if let Some((name, offset)) = damage.damage() {
             let _best_effort = keep_copy(disk, &copies, &self.wal_dir().join(name), offset);
         }

@@ -97,7 +97,8 @@ impl Replay {
         entry: &LogEntry,
         until: Option<Revision>,
     ) -> Result<ControlFlow<()>, ReplayError> {
-        let (id, expected) = (entry.id, self.next_index());
+        let id = entry.id;
+        let expected = self.next_index();
         if id.index < expected {
             return Ok(ControlFlow::Continue(()));
         }
@@ -292,7 +293,8 @@ mod tests {
             (6, 1, &[1]),
             (7, 0, &[]),
         ] {
-            let (mut replay, until) = (open(), Some(Revision(revision)));
+            let mut replay = open();
+            let until = Some(Revision(revision));
             let mut flows = log.iter().map(|entry| replay.apply(entry, until).unwrap());
             assert_eq!(flows.any(|flow| flow.is_break()), revision < 7);
             let stats = replay.store().stats();

@@ -86,10 +86,8 @@ impl Consensus {
     /// Returns the time after a heartbeat at which this node would give up on its leader.
     pub(crate) fn leader_timeout(&self) -> Duration {
         let ping = self.leader_vote().and_then(|vote| self.ping_timeout(&vote));
-        let (lease, overdue) = (
-            self.timing.lease,
-            self.timing.heartbeat + self.timing.overdue,
-        );
+        let lease = self.timing.lease;
+        let overdue = self.timing.heartbeat + self.timing.overdue;
         ping.map_or(lease, |ping| lease.min(overdue + ping))
     }
 
@@ -140,7 +138,9 @@ impl FastFailover {
 
     /// Waits for the response even after an election, to learn from a wrong suspicion.
     async fn ping_leader(&self, vote: Vote, timeout: Duration) {
-        let (consensus, leader, sent_at) = (&self.consensus, leader_of(&vote), Instant::now());
+        let consensus = &self.consensus;
+        let leader = leader_of(&vote);
+        let sent_at = Instant::now();
         let deadline = sent_at + consensus.timing.lease;
         let suspect = async {
             // A late timer means that this process was paused, and the leader may have been too.
@@ -170,7 +170,8 @@ impl FastFailover {
     }
 
     async fn replace_silent_leader(&self, vote: Vote) {
-        let (consensus, membership) = (&self.consensus, self.consensus.membership());
+        let consensus = &self.consensus;
+        let membership = self.consensus.membership();
         while consensus.suspects(&vote) {
             if self
                 .poll_voters(kind::LEADER_SILENT, &vote, &membership)

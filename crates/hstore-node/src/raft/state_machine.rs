@@ -276,7 +276,8 @@ impl StateMachine {
     }
 
     fn start_flush(&self) -> io::Result<Flush> {
-        let (store, (tx, rx)) = (self.store.clone(), oneshot::channel());
+        let store = self.store.clone();
+        let (tx, rx) = oneshot::channel();
         // If the result is never read, a fault fails the next apply.
         self.flusher.submit(move || drop(tx.send(store.flush())))?;
         Ok(rx)
@@ -344,7 +345,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut passed = Vec::new();
         while let Some((entry, responder)) = entries.try_next().await? {
-            let (index, next) = (entry.log_id.index, self.next_index() + passed.len() as u64);
+            let index = entry.log_id.index;
+            let next = self.next_index() + passed.len() as u64;
             let end = if is_placeholder(&entry) {
                 index + 1
             } else {

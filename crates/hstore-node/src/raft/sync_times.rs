@@ -44,7 +44,8 @@ impl Consensus {
 
     /// Adapts the timers and the verdict on the disk to the latest probes.
     pub(crate) fn compare_sync_times(&self, membership: &Membership, monitor: &Monitor) {
-        let (own, mut reports) = (self.own_sync_time(), monitor.sync_reports());
+        let own = self.own_sync_time();
+        let mut reports = monitor.sync_reports();
         reports.retain(|node, _| membership.is_voter(*node));
         let mut times: BTreeMap<_, _> = reports
             .iter()

@@ -224,7 +224,8 @@ pub(crate) fn decode_append(
         return None;
     }
     let mut separate = separate.into_iter();
-    let (vote, mut previous) = (header.vote?.vote(), header.prev.map(decode_log_id));
+    let vote = header.vote?.vote();
+    let mut previous = header.prev.map(decode_log_id);
     let mut next = header.prev.map_or(Some(0), |id| id.index.checked_add(1))?;
     let mut entries = Vec::with_capacity(header.entries.len());
     for entry in header.entries {
@@ -302,7 +303,8 @@ pub(crate) fn encode_append_result(
         Err(AppendError::Conflict { log_id, .. }) => (CONFLICT, Some(log_id), None),
         Err(AppendError::HigherVote(vote)) => (HIGHER_VOTE, None, Some(vote)),
     };
-    let (log_id, vote) = (log_id.map(encode_log_id), vote.map(VoteWire::new));
+    let log_id = log_id.map(encode_log_id);
+    let vote = vote.map(VoteWire::new);
     let hint = match result {
         Err(AppendError::Conflict {
             hint: Some(hint), ..

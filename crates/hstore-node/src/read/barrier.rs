@@ -66,7 +66,8 @@ impl ReadBarrier {
 
     /// Waits until a new read index has been applied, and records the wait in the current trace.
     async fn wait_read_index(&self, deadline: Instant) -> Result<(), NodeError> {
-        let (trace, disk) = (trace::current(), self.consensus.disk());
+        let trace = trace::current();
+        let disk = self.consensus.disk();
         if let Some(trace) = &trace {
             trace.record(|times, now| times.asked = Some(now));
         }

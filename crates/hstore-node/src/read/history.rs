@@ -49,7 +49,8 @@ impl LeaderClient {
         deadline: Instant,
     ) -> Option<ReadIndex> {
         let consensus = &self.consensus;
-        let (last, (verified_term, process)) = (consensus.last_log_id(), *self.verified.lock());
+        let last = consensus.last_log_id();
+        let (verified_term, process) = *self.verified.lock();
         let request = |term, witnesses| {
             encode(&ReadIndexRequest {
                 term,
@@ -84,7 +85,8 @@ impl LeaderClient {
 
     /// Succeeds if this replica, whose log ended at `last`, has the cluster's history.
     async fn verify(&self, leader: NodeId, theirs: HistoryWire, last: LogId) -> Option<()> {
-        let (consensus, index) = (&self.consensus, LogIndex(theirs.index));
+        let consensus = &self.consensus;
+        let index = LogIndex(theirs.index);
         // A leader never loses its own entries, and it has applied those that it has up to `last`.
         if (last.term.0, last.leader.0) == (theirs.term, theirs.leader) && index < last.index {
             consensus.fence.raise(Cause::OtherHistory(last.index));
@@ -94,7 +96,8 @@ impl LeaderClient {
         if own == theirs.state_hash {
             return Some(());
         }
-        let (membership, lease) = (consensus.membership(), consensus.timing().lease);
+        let membership = consensus.membership();
+        let lease = consensus.timing().lease;
         let mut hashes = BTreeMap::from([(consensus.node(), own), (leader, theirs.state_hash)]);
         let others = membership
             .voters

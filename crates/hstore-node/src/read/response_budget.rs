@@ -257,7 +257,8 @@ impl ResponsePermit {
         // The semaphore's own queue would hold the free permits until there are enough.
         let shared = async {
             loop {
-                let (released, mut shared) = (pin!(self.pool.released.notified()), None);
+                let released = pin!(self.pool.released.notified());
+                let mut shared = None;
                 if try_hold(&mut shared, &self.pool.shared, chunks) {
                     return shared;
                 }
@@ -323,10 +324,8 @@ impl ResponsePermit {
 
     /// Returns whether the response may grow by `bytes` that it does not need to hold.
     fn has_spare_room(&self, bytes: usize) -> bool {
-        let (used, half) = (
-            self.used.load(Ordering::Relaxed),
-            self.pool.shared_chunks / 2,
-        );
+        let used = self.used.load(Ordering::Relaxed);
+        let half = self.pool.shared_chunks / 2;
         let free = self.pool.shared.available_permits();
         // Without its values, such a response would still need the overflow.
         let has_many_keys = used > self.pool.shared_chunks * CHUNK_BYTES;
@@ -396,15 +395,17 @@ mod tests {
     /// Creates a pool with limits in units of [`CHUNK_BYTES`].
     fn new_pool(total: usize, single: usize) -> Arc<ResponsePool> {
         ResponsePool::new(ResponseLimits {
-            total: all * CHUNK_BYTES,
-            single: one * CHUNK_BYTES,
+            total: total * CHUNK_BYTES,
+            single: single * CHUNK_BYTES,
         })
     }
 
     #[test]
     fn only_one_response_may_overflow_the_budget() {
         let pool = new_pool(4, 1000);
-        let (one, two, three) = (pool.permit(), pool.permit(), pool.permit());
+        let one = pool.permit();
+        let two = pool.permit();
+        let three = pool.permit();
         assert!(one.take(3 * CHUNK_BYTES));
         assert!(two.take(1));
         assert!(two.take(CHUNK_BYTES - 1));
@@ -425,7 +426,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn response_that_fits_does_not_wait_behind_one_that_does_not() {
         let pool = new_pool(32, 1000);
-        let (overflowing, held) = (pool.permit(), pool.permit());
+        let overflowing = pool.permit();
+        let held = pool.permit();
         assert!(overflowing.take(100 * CHUNK_BYTES) && held.take(20 * CHUNK_BYTES));
         let deadline = Instant::now() + std::time::Duration::from_mins(1);
         let large = pool.permit_with(Some(deadline), None);
@@ -450,7 +452,8 @@ mod tests {
     #[test]
     fn oversized_response_reports_the_limit() {
         let pool = new_pool(2, 4);
-        let (one, two) = (pool.permit(), pool.permit());
+        let one = pool.permit();
+        let two = pool.permit();
         assert!(one.take(4 * CHUNK_BYTES));
         assert!(!one.take(1));
         assert_eq!(one.exceeded_limit(), Some(4 * CHUNK_BYTES));

@@ -92,7 +92,8 @@ mod tests {
             assert!(matches!(attempt, Attempt::Read(_) | Attempt::TakesLong));
             attempt != Attempt::TakesLong
         };
-        let (small, large) = (store(1000), store(SHORT_BYTES_MAX));
+        let small = store(1000);
+        let large = store(SHORT_BYTES_MAX);
         assert!(completes(&small, KeyRange::all()));
         assert!(!completes(&large, KeyRange::all()));
         let one = KeyRange::One(Bytes::from_static(b"b"));

@@ -77,7 +77,8 @@ pub(super) enum Verdict {
 pub(super) async fn compare(context: &Context, is_readable: bool) -> Result<Verdict, Obstacle> {
     let node = context.consensus.node();
     let voters = voters(context)?;
-    let (before, after) = (voters.range(..node), voters.range(node..));
+    let before = voters.range(..node);
+    let after = voters.range(node..);
     let others: Vec<NodeId> = after
         .chain(before)
         .copied()
@@ -164,7 +165,8 @@ fn decide(
             .filter(|(_, it)| matches(it) == Some(is_match));
         selected.map(|(node, _)| *node).collect()
     };
-    let (same, different) = (select(true), select(false));
+    let same = select(true);
+    let different = select(false);
     let agree = |a: &NodeId, b: &NodeId| digests[a].matches(&digests[b]) == Some(true);
     for first in &different {
         let group = different.iter().filter(|other| agree(first, other));
@@ -236,10 +238,8 @@ async fn digest(
 
 /// Returns whether space is waiting to be reclaimed while the disk or the quota is nearly full.
 fn needs_compaction(context: &Context) -> bool {
-    let (store, quota) = (
-        context.consensus.store(),
-        context.local.effective().quota_bytes,
-    );
+    let store = context.consensus.store();
+    let quota = context.local.effective().quota_bytes;
     store.reclaimed() < store.compacted()
         && (context.capacity.is_disk_low()
             || quota.is_some_and(|quota| store.stats().used_bytes() > quota / 4 * 3))
@@ -259,7 +259,9 @@ mod tests {
     #[test]
     fn only_a_unanimous_majority_outvotes_a_replica() {
         let [keys, other] = [2, 3].map(|key_hash| Digest { key_hash, ..GOOD });
-        let (state_hash, applied, compacted) = (2, 10, 6);
+        let state_hash = 2;
+        let applied = 10;
+        let compacted = 6;
         let state = Digest { state_hash, ..GOOD };
         let ahead = Digest { applied, ..state };
         let newer = Digest { compacted, ..keys };

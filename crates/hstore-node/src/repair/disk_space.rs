@@ -63,7 +63,8 @@ pub(super) async fn run(context: Arc<Context>, executor: Executor) {
         }
         if now != before {
             context.capacity.set_disk_space(now);
-            let (free_bytes, reserve_bytes) = (space.free, space.reserve);
+            let free_bytes = space.free;
+            let reserve_bytes = space.reserve;
             tracing::warn!(free_bytes, reserve_bytes, "{}", describe(now));
         }
         // A pass over a large store is not worth a little garbage.
@@ -96,18 +97,19 @@ async fn remove_spares(context: &Context) -> Result<(), Obstacle> {
 
 impl Space {
     async fn measure(context: &Context, executor: &Executor) -> Space {
-        let (disk, dir) = (
-            context.env.disk.clone(),
-            context.local.config.data_dir.clone(),
-        );
+        let disk = context.env.disk.clone();
+        let dir = context.local.config.data_dir.clone();
         let free = executor.run(move || disk.free_bytes(&dir)).await;
         let free = free.ok().and_then(Result::ok).unwrap_or(u64::MAX);
-        let (store, log) = (context.consensus.store(), context.consensus.log_stats());
+        let store = context.consensus.store();
+        let log = context.consensus.log_stats();
         let segment = u64::from(context.local.config.segment_bytes);
-        let (wal, wal_min) = (log.segments * segment, WAL_SEGMENTS_MIN * segment);
+        let wal = log.segments * segment;
+        let wal_min = WAL_SEGMENTS_MIN * segment;
         let total = free.saturating_add(wal + store.segment_bytes());
         let flushed = free.saturating_sub(store.stats().write_buffer_bytes);
-        let (capacity, in_wal) = (total.saturating_sub(wal_min), wal.saturating_sub(log.bytes));
+        let capacity = total.saturating_sub(wal_min);
+        let in_wal = wal.saturating_sub(log.bytes);
         Space {
             segment,
             free,

@@ -130,10 +130,8 @@ async fn inspect<T: Send + 'static>(
     context: &Context,
     look: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Obstacle> {
-    let (disk, dir) = (
-        context.env.disk.clone(),
-        context.local.config.data_dir.clone(),
-    );
+    let disk = context.env.disk.clone();
+    let dir = context.local.config.data_dir.clone();
     Ok(context.state.run(move || look(&*disk, &dir)).await??)
 }
 

@@ -58,7 +58,8 @@ pub type RepairConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
 
 /// Configures self-repair now, and again whenever the settings change.
 pub(crate) fn follow_settings(context: &Arc<Context>, source: RepairConfigSource) {
-    let (state, mut settings) = (context.state.clone(), context.consensus.settings());
+    let state = context.state.clone();
+    let mut settings = context.consensus.settings();
     let configure = move |options: &Options| state.configure(source(options));
     configure(settings.borrow_and_update().options());
     context.tasks.spawn("repair settings", async move {
@@ -74,10 +75,8 @@ pub(crate) async fn start(context: &Arc<Context>, spare: SpareLearner) {
     if context.state.executor.set(executor).is_err() {
         return;
     }
-    let (disk, path) = (
-        context.env.disk.clone(),
-        context.local.config.data_dir.join(STATUS_FILE),
-    );
+    let disk = context.env.disk.clone();
+    let path = context.local.config.data_dir.join(STATUS_FILE);
     let load = move || file::load::<ScrubStatus>(&*disk, &path);
     let mut status = context.state.run(load).await.unwrap_or_default();
     let has_restarted = status.is_running;
@@ -152,10 +151,8 @@ async fn run(context: Arc<Context>, mut has_restarted: bool) {
 
 /// Saves `status`. If it is running, the next start continues with a scrub.
 async fn save_status(context: &Context, status: ScrubStatus) {
-    let (disk, path) = (
-        context.env.disk.clone(),
-        context.local.config.data_dir.join(STATUS_FILE),
-    );
+    let disk = context.env.disk.clone();
+    let path = context.local.config.data_dir.join(STATUS_FILE);
     let save = move || file::save(&*disk, &path, &status);
     let _not_started = context.state.run(save).await;
 }

@@ -27,7 +27,8 @@ pub(super) fn path(dir: &Path, node: NodeId) -> PathBuf {
 /// Moves the log and the snapshots of `node` out of the way. It can be repeated after a crash.
 pub(super) fn set_aside(disk: &dyn Disk, dir: &Path, node: NodeId) -> io::Result<()> {
     for name in DURABLE_DIRS {
-        let (from, to) = (dir.join(name), path(dir, node).join(name));
+        let from = dir.join(name);
+        let to = path(dir, node).join(name);
         if !disk.exists(&from)? {
             continue;
         }
@@ -56,7 +57,8 @@ fn empty_volume(disk: &dyn Disk, volume: &Path, node: NodeId) -> io::Result<()> 
 
 /// Deletes the redundant files, except those of the newest `kept` IDs.
 pub(crate) async fn remove(files: &MetadataFiles, kept: usize) {
-    let (disk, dir) = (files.env.disk.clone(), files.dir.clone());
+    let disk = files.env.disk.clone();
+    let dir = files.dir.clone();
     let history = files.history.lock().clone();
     let remove = move || remove_blocking(&*disk, &dir, &history, kept);
     let _stopping = files.executor.run(remove).await;

@@ -59,7 +59,8 @@ impl Reclaimer {
     }
 
     async fn shrink_wal(&mut self, context: &Context, is_idle: bool) -> Result<(), Obstacle> {
-        let (consensus, compacted) = (&context.consensus, context.consensus.store().reclaimed());
+        let consensus = &context.consensus;
+        let compacted = context.consensus.store().reclaimed();
         let is_due = is_idle && (compacted > self.settled || context.capacity.is_disk_low());
         if !is_due || context.checkpoints.is_log_needed() {
             return Ok(());

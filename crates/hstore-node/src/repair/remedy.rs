@@ -70,7 +70,8 @@ pub(super) async fn scrub(context: &Context, has_restarted: bool) -> bool {
     }));
     let is_intact = damage.iter().all(|it| it.is_repaired);
     let status = finish(context, damage, &findings).await;
-    let (bytes, elapsed_s) = (status.verified_bytes, started_at.elapsed().as_secs());
+    let bytes = status.verified_bytes;
+    let elapsed_s = started_at.elapsed().as_secs();
     tracing::info!(
         bytes,
         elapsed_s,
@@ -204,10 +205,8 @@ async fn preserve(context: &Context, findings: &[Finding], known: &[Damage]) {
         let Some((path, offset)) = finding.location.clone() else {
             continue;
         };
-        let (disk, dir) = (
-            context.env.disk.clone(),
-            context.local.config.data_dir.join(COPIES_DIR),
-        );
+        let disk = context.env.disk.clone();
+        let dir = context.local.config.data_dir.join(COPIES_DIR);
         match context
             .state
             .run(move || keep_copy(&*disk, &dir, &path, offset))

@@ -104,7 +104,8 @@ async fn replace(context: &Context, reason: Cause, is_still_needed: impl Future<
 
 /// Tries to repair each damaged segment, and returns the first failure.
 pub(super) async fn repair_all(context: &Context, executor: &Executor) -> Result<(), Obstacle> {
-    let (mut result, damaged) = (Ok(()), context.consensus.store().damaged_segments());
+    let mut result = Ok(());
+    let damaged = context.consensus.store().damaged_segments();
     let has_damage = &context.shutdown.has_damaged_values;
     has_damage.store(!damaged.is_empty(), Ordering::Relaxed);
     for path in damaged {
@@ -114,10 +115,8 @@ pub(super) async fn repair_all(context: &Context, executor: &Executor) -> Result
 }
 
 async fn repair(context: &Context, executor: &Executor, path: PathBuf) -> Result<(), Obstacle> {
-    let (store, name) = (
-        context.consensus.store().clone(),
-        path.display().to_string(),
-    );
+    let store = context.consensus.store().clone();
+    let name = path.display().to_string();
     let Some(mut damaged) = executor.run(move || store.examine_segment(path)).await?? else {
         return Ok(());
     };
@@ -184,7 +183,8 @@ pub(crate) async fn respond_with_records(
     context: &Context,
     body: &Bytes,
 ) -> Result<Bytes, Rejection> {
-    let (store, range) = (context.consensus.store().clone(), decode_request(body)?);
+    let store = context.consensus.store().clone();
+    let range = decode_request(body)?;
     let export = move || store.export_records(&range).unwrap_or_default();
     let records = context.readers.run_long(export).await;
     records.map_err(|closed| Rejection::new(ErrorCode::ShuttingDown, closed.to_string()))

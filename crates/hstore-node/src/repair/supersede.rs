@@ -23,10 +23,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fails unless `bytes` more would leave space for a WAL segment. A full disk stops the node.
 pub(super) async fn check_free_space(context: &Context, bytes: u64) -> Result<(), Obstacle> {
-    let (disk, dir) = (
-        context.env.disk.clone(),
-        context.local.config.data_dir.clone(),
-    );
+    let disk = context.env.disk.clone();
+    let dir = context.local.config.data_dir.clone();
     let free = context.state.run(move || disk.free_bytes(&dir)).await??;
     let needed = bytes + u64::from(context.local.config.segment_bytes);
     if free < needed {
@@ -44,7 +42,8 @@ pub(super) async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
     // The last entries may commit only once a follower has a snapshot instead of the damaged ones.
     write_snapshot(context).await?;
     context.checkpoints.purge(Purge::Damage).await?;
-    let (last, deadline) = (consensus.last_index(), Instant::now() + WAIT_MAX);
+    let last = consensus.last_index();
+    let deadline = Instant::now() + WAIT_MAX;
     let mut purged_at = Instant::now();
     // Uncommitted entries may be truncated instead of applied.
     while applied(context) < last.min(consensus.last_index()) {
@@ -68,7 +67,8 @@ pub(super) async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
 /// Waits until an undamaged snapshot covers everything that has been applied so far.
 pub(super) async fn write_snapshot(context: &Context) -> Result<(), Obstacle> {
     let consensus = &context.consensus;
-    let (applied, started_at) = (applied(context), Instant::now());
+    let applied = applied(context);
+    let started_at = Instant::now();
     let mut requested_at: Option<Instant> = None;
     while consensus.is_snapshot_damaged()
         || consensus.snapshot_log_id().map(|id| id.index) < Some(applied)

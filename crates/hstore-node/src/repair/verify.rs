@@ -90,7 +90,8 @@ impl Findings {
         if let Some(error) = error
             && !self.is_damaged(Component::Wal)
         {
-            let (location, message) = (None, error.to_string());
+            let location = None;
+            let message = error.to_string();
             self.add(Component::Wal, ScrubError::Damaged { location, message });
         }
     }
@@ -101,7 +102,8 @@ impl Findings {
         let mut paths = files.sizes().await?;
         paths.extend(newest().map(|path| (path, 0)));
         for path in paths.into_keys() {
-            let (disk, file) = (context.env.disk.clone(), path.clone());
+            let disk = context.env.disk.clone();
+            let file = path.clone();
             let open = move || SnapshotScrub::new(&*disk, file);
             let errors = drive(context, context.state.run(open).await?).await;
             // A superseded file is unlinked before it is truncated, so if it is still listed after
@@ -134,10 +136,8 @@ impl Findings {
     }
 
     pub(super) async fn verify_identity(&mut self, context: &Context) {
-        let (disk, dir) = (
-            context.env.disk.clone(),
-            context.local.config.data_dir.clone(),
-        );
+        let disk = context.env.disk.clone();
+        let dir = context.local.config.data_dir.clone();
         let error = match context
             .state
             .run(move || Identity::find_damage(&*disk, &dir))

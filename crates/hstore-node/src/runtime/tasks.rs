@@ -186,7 +186,8 @@ mod tests {
     #[tokio::test]
     async fn added_task_does_not_change_the_random_numbers_of_others() {
         let numbers = async |has_added_task: bool| {
-            let (tasks, mut numbers) = (tasks(7), Vec::new());
+            let tasks = tasks(7);
+            let mut numbers = Vec::new();
             for _ in 0..3 {
                 if has_added_task {
                     first_number(&tasks, "added").await;

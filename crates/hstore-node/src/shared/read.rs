@@ -80,13 +80,16 @@ impl Shared {
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<ReadOutcome, NodeError> {
         if attempt == Attempt::NeedsDisk {
-            let (principal, range, permit) = (principal.clone(), range.clone(), permit.clone());
+            let principal = principal.clone();
+            let range = range.clone();
+            let permit = permit.clone();
             let read = move |store: &Store| {
                 short_read::read(store, &principal, &range, budget_of(permit.as_ref()))
             };
             attempt = self.read_short(deadline, read).await?;
         }
-        let (principal, budget) = (principal.clone(), permit.clone());
+        let principal = principal.clone();
+        let budget = permit.clone();
         let read =
             move |store: &Store| store.range_within(&principal, &range, budget_of(budget.as_ref()));
         let outcome = match attempt {
@@ -130,11 +133,9 @@ impl Shared {
         + Sync
         + 'static,
     ) -> Result<T, NodeError> {
-        let (client, principal, budget) = (
-            ClientId::of(principal),
-            principal.clone(),
-            Arc::clone(permit),
-        );
+        let client = ClientId::of(principal);
+        let principal = principal.clone();
+        let budget = Arc::clone(permit);
         let read = move |store: &Store| read(store, &principal, &budget);
         let attempt = move |deadline| self.read_long(deadline, read.clone());
         let result = match client.scope(attempt(deadline)).await? {

@@ -128,7 +128,8 @@ impl Shared {
             } else {
                 Consistency::Serializable
             };
-            let (range, permit) = (Range::clone(range), Some(self.consensus.replies.permit()));
+            let range = Range::clone(range);
+            let permit = Some(self.consensus.replies.permit());
             let read = self.range_within(&Principal::Node, range, consistency, deadline, permit);
             *reply = Reply::Range(read.await.ok()?.1.ok()?);
             total.take(reply.record_bytes()).then_some(())?;

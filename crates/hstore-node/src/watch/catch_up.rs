@@ -25,7 +25,8 @@ pub(super) async fn catch_up_step(hub: &Hub, history: &HistorySource) -> bool {
         return false;
     };
     // A larger chunk would hold the node's thread, and delay the writes, while it is delivered.
-    let (from, bytes) = (batch.from, hub.limits().chunk_bytes);
+    let from = batch.from;
+    let bytes = hub.limits().chunk_bytes;
     let tombstones = hub.limits().tombstone_bytes_max;
     let buffered = history.store.bounded_tail(from, bytes, tombstones);
     if let Some(chunk) = buffered.filter(|chunk| chunk.next > from) {

@@ -357,7 +357,8 @@ impl Hub {
     }
 
     pub(crate) fn usage(&self) -> [Usage; 3] {
-        let (stats, limits) = (self.stats(), &self.limits);
+        let stats = self.stats();
+        let limits = &self.limits;
         [
             capacity::WATCHES.usage(stats.watches, limits.watches_max),
             capacity::WATCH_STREAMS.usage(stats.streams, limits.streams_max),

@@ -129,7 +129,8 @@ impl LargeDelivery {
             sub: self.next.expect("the delivery is not done"),
         };
         let reading = self.reading.get_or_insert_with(|| {
-            let (history, request) = (history.clone(), self.request.clone());
+            let history = history.clone();
+            let request = self.request.clone();
             async move { history.read(move |store| load(store, &request, from)).await }.boxed()
         });
         let step = reading.await;
@@ -172,7 +173,9 @@ fn load(store: &Store, request: &WatchRequest, from: Position) -> Result<Step, S
         HistoryRead::Chunk(chunk) => chunk.records,
         HistoryRead::Compacted(compacted) => return Ok(Err(compacted)),
     };
-    let (mut events, mut bytes, mut next) = (Vec::new(), 0, u32::MAX);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut next = u32::MAX;
     for record in records {
         next = record.meta.sub + 1;
         if request.keys.contains(&record.key) && request.accepts(&record) {

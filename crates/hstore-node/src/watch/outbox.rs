@@ -229,7 +229,8 @@ impl Outbox {
 
     /// Unblocks and returns the next watchers that only the shared limits had blocked.
     fn unblock_slice(&self, state: &mut State) -> Vec<WatcherKey> {
-        let (blocked, first) = (&state.blocked, state.unblock_next);
+        let blocked = &state.blocked;
+        let first = state.unblock_next;
         let in_turn = blocked.range(first..).chain(blocked.range(..first));
         let fits = |watcher: &WatcherKey| self.has_own_capacity(state, *watcher);
         let (unblocked, next) = slice(in_turn.copied().filter(fits), UNBLOCK_LEN);

@@ -136,7 +136,8 @@ impl PrevKvLoader {
             }
         }
         let lookup = self.lookup.get_or_insert_with(|| {
-            let (history, events) = (history.clone(), self.events.clone());
+            let history = history.clone();
+            let events = self.events.clone();
             let read = move |store: &Store| load(store, &events[from..], true);
             async move { history.read(read).await }.boxed()
         });

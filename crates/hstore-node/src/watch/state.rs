@@ -392,7 +392,9 @@ impl State {
         if events.is_empty() {
             return true;
         }
-        let (id, previous, fragment) = (watcher.id, request.previous, request.fragment);
+        let id = watcher.id;
+        let previous = request.previous;
+        let fragment = request.fragment;
         let delivery = |events| Delivery::Events {
             id,
             revision: up_to,

@@ -79,7 +79,8 @@ impl WatchStream {
         while let Some(large) = &mut self.large {
             if let Some(compacted) = large.load_more(&self.history).await? {
                 // This cannot be queued, because no other watch's response may follow a fragment.
-                let (id, reason) = (large.id, CancelReason::Compacted { compacted });
+                let id = large.id;
+                let reason = CancelReason::Compacted { compacted };
                 self.hub.remove(large.watcher);
                 self.outbox.discard_cancellation(id);
                 self.large = None;

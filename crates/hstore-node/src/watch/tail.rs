@@ -41,7 +41,8 @@ pub(crate) async fn run_tail(
     progress_interval: Duration,
 ) {
     let mut tick = pin!(sleep_until(Instant::now() + progress_interval));
-    let (mut steps, mut notified) = (1, history.store.compacted());
+    let mut steps = 1;
+    let mut notified = history.store.compacted();
     let mut has_watchers = false;
     loop {
         applied.mark_unchanged();
@@ -134,7 +135,8 @@ pub(super) async fn tail_step(hub: &Hub, history: &HistorySource) -> bool {
     let Some(from) = hub.next_tail_revision() else {
         return has_swept;
     };
-    let (bytes, tombstones) = (hub.limits().chunk_bytes, hub.limits().tombstone_bytes_max);
+    let bytes = hub.limits().chunk_bytes;
+    let tombstones = hub.limits().tombstone_bytes_max;
     let read =
         move |store: &Store| store.bounded_changes(&[KeyRange::all()], from, bytes, tombstones);
     let buffered = history.store.bounded_tail(from, bytes, tombstones);

@@ -50,12 +50,15 @@ fn builtin(function: Function) -> Request {
 }
 
 fn increment() -> Request {
-    let (delta, min, max) = (1, None, None);
+    let delta = 1;
+    let min = None;
+    let max = None;
     builtin(Function::Increment { delta, min, max })
 }
 
 fn call(name: &str) -> Request {
-    let (name, argument) = (name.to_owned(), Bytes::new());
+    let name = name.to_owned();
+    let argument = Bytes::new();
     builtin(Function::User { name, argument })
 }
 
@@ -171,8 +174,10 @@ async fn concurrent_calls_share_entries_and_each_takes_one_revision() {
 async fn call_that_is_not_applied_does_not_affect_its_successors() {
     let (_hosts, nodes, _lanes) = setup().await;
     add(&nodes[0], "trap", TRAP).await;
-    let (user, role) = ("root".into(), "root".into());
-    let (name, password) = ("root".into(), None);
+    let user = "root".into();
+    let role = "root".into();
+    let name = "root".into();
+    let password = None;
     for command in [
         AuthCommand::UserAdd { name, password },
         AuthCommand::GrantRole { user, role },
@@ -336,7 +341,8 @@ async fn calls_of_one_function_cannot_fill_the_queue() {
     add(&nodes[0], "other", COUNTER).await;
     executors.pause(FAST);
     // One function may use 16 MiB of the 64 MiB queue.
-    let (name, argument) = ("counter".to_owned(), vec![0; 1 << 20].into());
+    let name = "counter".to_owned();
+    let argument = vec![0; 1 << 20].into();
     let flood = send_all(
         &nodes[0],
         vec![builtin(Function::User { name, argument }); 20],
@@ -449,7 +455,9 @@ async fn invalid_requests_are_rejected_without_being_logged() {
     let before = nodes[0].status().applied;
     let mut query = increment();
     query.change.query = Query::Function(Bytes::new());
-    let (delta, min, max) = (1, Some(1), Some(0));
+    let delta = 1;
+    let min = Some(1);
+    let max = Some(0);
     for (request, expected) in [
         (increment().on(""), "empty_key"),
         (
@@ -489,7 +497,9 @@ async fn leader_and_followers_report_the_same_refusals() {
 
 /// Starts a single voter whose learner never responds, so the cluster version stays at 1.
 async fn start_with_unknown_learner() -> Node {
-    let (term, leader, index) = (Term(0), NodeId(0), LogIndex(1));
+    let term = Term(0);
+    let leader = NodeId(0);
+    let index = LogIndex(1);
     let last = LogId {
         term,
         leader,
@@ -528,7 +538,8 @@ async fn start_with_unknown_learner() -> Node {
 async fn new_commands_need_the_cluster_version() {
     let node = start_with_unknown_learner().await;
     run(&node, put("k", "1")).await;
-    let (root, module) = (&Principal::Node, wat::parse_str(TRAP).unwrap().into());
+    let root = &Principal::Node;
+    let module = wat::parse_str(TRAP).unwrap().into();
     let (changed, added, set) = tokio::join!(
         send_all(&node, [increment(), call("f")]),
         node.add_function(root, "f", module, deadline()),

@@ -111,7 +111,8 @@ async fn member_heals_from_any_damaged_file_and_changes_its_id_only_after_a_loss
     for name in ["identity", "snapshots", "wal", SEGMENTS] {
         for (harm, stop) in HARMS.into_iter().zip(STOPS.into_iter().rev().cycle()) {
             let (mut hosts, mut nodes) = filled(3).await;
-            let (old, expected) = (nodes[0].status().node, hash(&nodes[0]).await);
+            let old = nodes[0].status().node;
+            let expected = hash(&nodes[0]).await;
             // The oldest segment is in the manifest, so the log cannot replace it.
             let oldest = hosts[0].files(SEGMENTS).remove(0);
             hosts[0].stop(&nodes[0], stop).await;
@@ -136,7 +137,8 @@ async fn member_heals_from_any_damaged_file_and_changes_its_id_only_after_a_loss
 #[tokio::test(start_paused = true)]
 async fn single_node_survives_damage_to_each_copy_of_its_metadata_in_turn() {
     let (mut hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&mut hosts[0], &mut nodes[0]);
+    let host = &mut hosts[0];
+    let node = &mut nodes[0];
     let expected = hash(node).await;
     for harm in HARMS {
         for name in [
@@ -164,7 +166,8 @@ async fn single_node_survives_damage_to_each_copy_of_its_metadata_in_turn() {
 async fn trusted_store_replaces_both_manifests_and_an_uncovered_entry() {
     for stop in STOPS {
         let (mut hosts, mut nodes) = filled(1).await;
-        let (host, node) = (&mut hosts[0], &mut nodes[0]);
+        let host = &mut hosts[0];
+        let node = &mut nodes[0];
         let expected = hash(node).await;
         host.stop(node, stop).await;
         host.harm("snapshots", Harm::Flip);
@@ -247,11 +250,13 @@ async fn single_node_that_lost_its_newest_wal_file_keeps_its_data() {
 async fn repair_of_the_log_does_not_hide_its_lost_tail() {
     for (voters, loses_vote) in [(3, true), (1, true), (1, false)] {
         let (mut hosts, mut nodes) = filled(voters).await;
-        let (copy, old) = (hosts[0].disk.copy(), nodes[0].status().node);
+        let copy = hosts[0].disk.copy();
+        let old = nodes[0].status().node;
         if loses_vote {
             hosts[0].start_and_heal(&mut nodes[0]).await;
         }
-        let (host, node) = (&mut hosts[0], &mut nodes[0]);
+        let host = &mut hosts[0];
+        let node = &mut nodes[0];
         let snapshot = host.newest("snapshots");
         put(node, 0, 500_000).await;
         until(|| host.newest("snapshots") != snapshot).await;
@@ -283,8 +288,10 @@ async fn repair_of_the_log_does_not_hide_its_lost_tail() {
 #[tokio::test(start_paused = true)]
 async fn lost_vote_that_only_the_store_proves_is_remembered_after_a_reboot() {
     let (mut hosts, mut nodes) = filled(3).await;
-    let (host, node) = (&mut hosts[0], &mut nodes[0]);
-    let (old, dir) = (node.status().node, Path::new(DATA).join("wal"));
+    let host = &mut hosts[0];
+    let node = &mut nodes[0];
+    let old = node.status().node;
+    let dir = Path::new(DATA).join("wal");
     let open = |disk| Wal::open(disk, &dir, WalOptions::default()).unwrap();
     let vote = open(Arc::new(host.disk.copy())).1.vote.unwrap();
     host.start_and_heal(node).await;
@@ -308,10 +315,8 @@ async fn node_without_its_log_neither_votes_nor_changes_files_until_a_majority_r
     for n in 0..2 {
         hosts[n].stop(&nodes[n], Stop::Kill).await;
     }
-    let (wal, unmounted) = (
-        Path::new(DATA).join("wal"),
-        Path::new(DATA).join("elsewhere"),
-    );
+    let wal = Path::new(DATA).join("wal");
+    let unmounted = Path::new(DATA).join("elsewhere");
     hosts[1].disk.rename(&wal, &unmounted).unwrap();
     let names = || hosts[1].disk.list(Path::new(DATA)).unwrap();
     let before = names();
@@ -331,7 +336,8 @@ async fn node_without_its_log_neither_votes_nor_changes_files_until_a_majority_r
 async fn self_replacement_is_limited_and_remembered_across_restarts() {
     for (limit, refusal) in [(0, "is off"), (1, "1 a day")] {
         let (mut hosts, mut nodes) = filled(3).await;
-        let (host, (node, peers)) = (&mut hosts[2], nodes.split_last_mut().unwrap());
+        let host = &mut hosts[2];
+        let (node, peers) = nodes.split_last_mut().unwrap();
         let set_limit = |limit| {
             let config = RepairConfig {
                 replacements_per_day: limit,
@@ -369,7 +375,8 @@ async fn node_whose_applied_entries_a_majority_lost_never_serves_them_as_current
     for later_writes in [1, 30] {
         let (mut hosts, mut nodes) = filled(3).await;
         hosts[2].stop(&nodes[2], Stop::Clean).await;
-        let (copy, old) = (hosts[1].disk.copy(), nodes[0].status().node);
+        let copy = hosts[1].disk.copy();
+        let old = nodes[0].status().node;
         for _ in 0..10 {
             put(&nodes[0], 987_654, 1).await;
         }

@@ -102,7 +102,8 @@ async fn comparison_of_many_keys_lets_writes_pass_and_sees_them() {
             executors.resume(READS);
         };
         let (outcome, ()) = tokio::join!(comparing, writing);
-        let (succeeded, replies) = (value == "v", Vec::new());
+        let succeeded = value == "v";
+        let replies = Vec::new();
         assert_eq!(
             outcome.result,
             Ok(Reply::Txn { succeeded, replies }),

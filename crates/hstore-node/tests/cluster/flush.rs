@@ -28,7 +28,8 @@ async fn apply_resumes_before_its_flush_ends_once_the_buffer_has_room() {
     let background = executors.paused.lock().unwrap().insert("flush", Vec::new());
 
     write(BUFFER_BYTES).await;
-    let (mut waiting, limit) = (Box::pin(write(1)), Duration::from_millis(200));
+    let mut waiting = Box::pin(write(1));
+    let limit = Duration::from_millis(200);
     assert!(timeout(limit, &mut waiting).await.is_err());
     // The flush that apply has started stays paused.
     background.unwrap().into_iter().for_each(|job| job());

@@ -58,7 +58,8 @@ async fn timestamps_of_an_idle_cluster_do_not_rewrite_the_leases() {
     join_all((1..=500).map(|lease| submit(&nodes[0], "client", grant(lease)))).await;
     until(|| leases(&nodes[1]).used == 500).await;
     sleep(Duration::from_secs(6)).await;
-    let (executors, applied) = (&hosts[0].network.executors, nodes[1].status().applied);
+    let executors = &hosts[0].network.executors;
+    let applied = nodes[1].status().applied;
     executors.pause("flush");
     sleep(Duration::from_secs(12)).await;
     assert_ne!(nodes[1].status().applied, applied);

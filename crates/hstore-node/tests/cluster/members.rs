@@ -72,7 +72,8 @@ async fn directory_that_is_lost_while_joining_passes_on_its_role_but_not_its_id(
     ] {
         let (hosts, nodes) = cluster().await;
         reserve(&nodes[0], "d", learner).await.unwrap();
-        let (lost, new) = (allocate(&nodes[0], 4).await, allocate(&nodes[0], 5).await);
+        let lost = allocate(&nodes[0], 4).await;
+        let new = allocate(&nodes[0], 5).await;
         assert!(new.node > lost.node);
         assert_eq!(
             join(&hosts[0], &nodes[0], &lost).await,
@@ -141,7 +142,8 @@ async fn all_members_get_their_urls_before_any_moves_and_cannot_undo_that() {
 async fn removal_of_one_voter_is_joint_until_it_commits() {
     let (hosts, nodes) = cluster().await;
     let membership = || nodes[0].status().leader_state.membership;
-    let (before, removed) = (membership(), nodes[2].status().node);
+    let before = membership();
+    let removed = nodes[2].status().node;
     hosts[0].network.executors.pause("log");
     let (result, ()) = tokio::join!(nodes[0].remove_member(removed, deadline()), async {
         until(|| membership() != before).await;

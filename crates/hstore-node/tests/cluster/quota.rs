@@ -15,7 +15,8 @@ const QUOTA: usize = 1 << 20;
 async fn cluster_with_quota() -> Vec<Node> {
     let (_hosts, nodes) = cluster().await;
     let value = SettingValue::QuotaBytes(Some(QUOTA as u64));
-    let (expected, changes) = (None, vec![SettingChange::set(None, value)]);
+    let expected = None;
+    let changes = vec![SettingChange::set(None, value)];
     let command = Command::ChangeSettings(ChangeSettings { expected, changes });
     propose(&nodes[0], command).await;
     nodes

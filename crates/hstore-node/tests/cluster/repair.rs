@@ -184,7 +184,8 @@ pub(super) fn configure(nodes: &[Node], edit: impl FnOnce(&mut RepairConfig)) {
 #[tokio::test(start_paused = true)]
 async fn single_node_repairs_each_kind_of_file_and_survives_a_power_loss() {
     let (mut hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&mut hosts[0], &mut nodes[0]);
+    let host = &mut hosts[0];
+    let node = &mut nodes[0];
     let term = node.status().leader_state.term;
     host.damage("wal");
     host.damage("snapshots");
@@ -246,7 +247,8 @@ async fn leader_with_wrong_data_or_no_intact_copy_gets_that_of_its_peers() {
 #[tokio::test(start_paused = true)]
 async fn repaired_learner_still_needs_a_promotion() {
     let (hosts, nodes) = filled(1).await;
-    let (leader, incarnation) = (&nodes[0], Incarnation(4));
+    let leader = &nodes[0];
+    let incarnation = Incarnation(4);
     let reserving = leader.reserve_member(&Principal::Node, "d".to_owned(), true, deadline());
     let old = reserving.await.unwrap();
     leader
@@ -379,7 +381,8 @@ async fn damaged_voters_restart_one_at_a_time() {
 #[tokio::test(start_paused = true)]
 async fn damage_that_outlasts_a_rebuild_does_not_cause_a_restart_loop() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     host.change_block(1, false);
     node.start_scrub().unwrap();
     node.failed().await;
@@ -417,7 +420,8 @@ async fn hashing_gives_way_to_a_compaction_near_the_quota() {
     propose(&nodes[0], Command::Compact(Compact { revision })).await;
     for (quota, skipped) in [(2 << 20, 0), (1 << 20, 1)] {
         let value = SettingValue::QuotaBytes(Some(quota));
-        let (expected, changes) = (None, vec![SettingChange::set(None, value)]);
+        let expected = None;
+        let changes = vec![SettingChange::set(None, value)];
         propose(
             &nodes[0],
             Command::ChangeSettings(ChangeSettings { expected, changes }),
@@ -430,7 +434,8 @@ async fn hashing_gives_way_to_a_compaction_near_the_quota() {
 #[tokio::test(start_paused = true)]
 async fn rebuild_needs_space_for_the_log_even_if_little_data_is_live() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     for key in 0..16 {
         put(node, key, 1).await;
     }
@@ -451,7 +456,8 @@ async fn rebuild_needs_space_for_the_log_even_if_little_data_is_live() {
 #[tokio::test(start_paused = true)]
 async fn damaged_snapshot_that_startup_skipped_is_removed_instead_of_the_valid_one() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     let valid = host.files("snapshots").pop().unwrap();
     let skipped = valid.with_file_name(format!(
         "{:020}-{:020}.snap",
@@ -480,7 +486,8 @@ async fn scheduled_scrubs_are_throttled_and_find_nothing_under_load() {
         config.scrub_interval = Some(Duration::from_secs(5));
         config.scrub_bytes_per_second = 100_000;
     });
-    let (mut started_at, mut scrubs) = (None, 0);
+    let mut started_at = None;
+    let mut scrubs = 0;
     // Snapshots, purges, recycling and compactions all happen during each scrub.
     for key in (0..10).cycle().take(200) {
         put(&nodes[0], key, 10_000).await;
@@ -508,7 +515,8 @@ async fn scheduled_scrubs_are_throttled_and_find_nothing_under_load() {
 #[tokio::test(start_paused = true)]
 async fn disk_use_falls_after_a_compaction_once_writes_pause() {
     let (hosts, nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &nodes[0]);
+    let host = &hosts[0];
+    let node = &nodes[0];
     let is_small = || {
         let store = node.status().store;
         host.bytes("wal") == SEGMENT_BYTES && store.engine_bytes <= 2 * store.live_bytes
@@ -597,7 +605,8 @@ async fn learner_replaces_a_dead_voter_only_if_configured_and_ready() {
 #[tokio::test(start_paused = true)]
 async fn time_without_a_quorum_and_short_outages_do_not_count() {
     let (hosts, mut nodes) = with_spare().await;
-    let (before, spare) = (voters(&nodes[0]), nodes[3].status().node);
+    let before = voters(&nodes[0]);
+    let spare = nodes[3].status().node;
     let enable = |config: &mut RepairConfig| config.replace_voter_after = Some(DEAD_AFTER);
     configure(&nodes, enable);
     for _ in 0..2 {

@@ -91,12 +91,14 @@ async fn slow_copy_retains_no_more_than_the_quota() {
     // A sender reads 4 MiB ahead, so only larger data is retained for it.
     const VALUE_BYTES: u64 = 200_000;
     let (hosts, nodes) = loaded(1).await;
-    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let network = &hosts[0].network;
+    let leader = &nodes[0];
     let (host, replica) = join_with(network, leader, 1, as_replica).await;
     replica.stop(deadline()).await;
     let quota = KEYS * VALUE_BYTES * 3 / 2;
     let value = SettingValue::QuotaBytes(Some(quota));
-    let (expected, changes) = (None, vec![SettingChange::set(None, value)]);
+    let expected = None;
+    let changes = vec![SettingChange::set(None, value)];
     let command = Command::ChangeSettings(ChangeSettings { expected, changes });
     propose(leader, command).await;
     let rewrite = async || {

@@ -78,7 +78,8 @@ async fn scrub_repairs_a_segment_without_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn damaged_value_fails_only_its_reads_until_it_is_repaired() {
     let (hosts, nodes) = with_damaged_follower().await;
-    let (node, consistency) = (&nodes[2], Consistency::Linearizable);
+    let node = &nodes[2];
+    let consistency = Consistency::Linearizable;
     hosts[2].network.executors.pause("compact");
     let range = Range::new(KeyRange::One("0".into()));
     let read = node.range(&Principal::Node, range, consistency, deadline());
@@ -114,7 +115,8 @@ async fn watch_of_a_damaged_value_waits_without_holding_up_others() {
 }
 
 fn take_all() -> Command {
-    let (keys, prev_kv) = (KeyRange::all(), true);
+    let keys = KeyRange::all();
+    let prev_kv = true;
     Command::Delete(Delete { keys, prev_kv })
 }
 
@@ -161,7 +163,8 @@ async fn entry_that_needs_a_damaged_value_costs_the_id_only_if_no_peer_has_that_
 #[tokio::test(start_paused = true)]
 async fn single_node_refuses_a_write_that_needs_a_damaged_value() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     host.restart(node).await;
     damage(host, 0);
     // A range is checked only once the damage is known.
@@ -182,7 +185,8 @@ async fn single_node_refuses_a_write_that_needs_a_damaged_value() {
 #[tokio::test(start_paused = true)]
 async fn single_node_that_cannot_apply_an_entry_restarts_once_and_names_the_remedy() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     host.restart(node).await;
     damage(host, 0);
     let proposal = Proposal::new(Principal::Node, take_all());
@@ -197,7 +201,8 @@ async fn single_node_that_cannot_apply_an_entry_restarts_once_and_names_the_reme
 #[tokio::test(start_paused = true)]
 async fn single_node_reports_a_lost_block_and_deletes_nothing() {
     let (hosts, mut nodes) = filled(1).await;
-    let (host, node) = (&hosts[0], &mut nodes[0]);
+    let host = &hosts[0];
+    let node = &mut nodes[0];
     let expected = hash(node).await;
     let files = || {
         ["wal", "snapshots", SEGMENTS]

@@ -42,7 +42,8 @@ async fn is_accepted(node: &Node, key: u64) -> bool {
 
 async fn delete(node: &Node, keys: impl Iterator<Item = u64>) {
     for key in keys {
-        let (keys, prev_kv) = (KeyRange::One(key.to_string().into()), false);
+        let keys = KeyRange::One(key.to_string().into());
+        let prev_kv = false;
         propose(node, Command::Delete(Delete { keys, prev_kv })).await;
     }
     compact(node).await;
@@ -52,7 +53,8 @@ async fn delete(node: &Node, keys: impl Iterator<Item = u64>) {
 async fn full_disk_raises_the_alarm_until_keys_are_deleted() {
     for (voters, segments) in [(1, 5), (1, 12), (2, 12)] {
         let (_hosts, nodes) = with_small_disk(voters, segments).await;
-        let (leader, full) = (&nodes[0], nodes.last().unwrap());
+        let leader = &nodes[0];
+        let full = nodes.last().unwrap();
         let mut keys = 0;
         while is_accepted(leader, keys).await {
             keys += 1;
@@ -77,7 +79,8 @@ async fn full_disk_raises_the_alarm_until_keys_are_deleted() {
 #[tokio::test(start_paused = true)]
 async fn garbage_is_reclaimed_before_the_alarm() {
     let (hosts, nodes) = with_small_disk(1, 1000).await;
-    let (host, node) = (&hosts[0], &nodes[0]);
+    let host = &hosts[0];
+    let node = &nodes[0];
     for key in 0..200 {
         put(node, key, VALUE_BYTES).await;
     }
@@ -96,7 +99,8 @@ async fn garbage_is_reclaimed_before_the_alarm() {
 #[tokio::test(start_paused = true)]
 async fn spare_wal_segments_are_removed_before_the_alarm() {
     let (hosts, nodes) = with_small_disk(1, 1000).await;
-    let (host, node) = (&hosts[0], &nodes[0]);
+    let host = &hosts[0];
+    let node = &nodes[0];
     for key in 0..100 {
         put(node, key, VALUE_BYTES).await;
     }
@@ -263,7 +267,8 @@ async fn transfer_into_the_reserve_does_not_make_a_member_short() {
 #[tokio::test(start_paused = true)]
 async fn defragmentation_reports_its_result() {
     let (hosts, nodes) = loaded(1).await;
-    let (host, node) = (&hosts[0], &nodes[0]);
+    let host = &hosts[0];
+    let node = &nodes[0];
     delete(node, (0..200).step_by(5)).await;
     sleep(Duration::from_secs(10)).await;
     leave_free(host, 20_000);
@@ -278,7 +283,8 @@ async fn defragmentation_reports_its_result() {
 #[tokio::test(start_paused = true)]
 async fn spare_with_room_replaces_a_dead_voter_before_an_older_one_without() {
     let (hosts, nodes) = with_small_disk(5, 1000).await;
-    let (leader, [short, roomy]) = (&nodes[0], [3, 4].map(|n| nodes[n].status().node));
+    let leader = &nodes[0];
+    let [short, roomy] = [3, 4].map(|n| nodes[n].status().node);
     let is_voter = |node| leader.status().leader_state.membership.is_voter(node);
     for node in [short, roomy] {
         let changes = vec![SettingChange::set(

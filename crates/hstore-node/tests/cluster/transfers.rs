@@ -41,7 +41,8 @@ pub(super) async fn update(leader: &Node, round: u64) {
 #[tokio::test(start_paused = true)]
 async fn node_joins_with_one_snapshot_while_checkpoints_pass() {
     let (hosts, nodes) = loaded(1).await;
-    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let network = &hosts[0].network;
+    let leader = &nodes[0];
     let mut checkpoints = BTreeSet::new();
     let writing = async {
         for round in 0..3 * KEYS {
@@ -82,7 +83,8 @@ pub(super) async fn flood<T>(leader: &Node, until: impl Future<Output = T>) -> (
 #[tokio::test(start_paused = true)]
 async fn writes_are_paced_only_until_a_new_member_has_caught_up() {
     let (hosts, nodes) = loaded(1).await;
-    let (network, leader) = (&hosts[0].network, &nodes[0]);
+    let network = &hosts[0].network;
+    let leader = &nodes[0];
     let mut joining = Box::pin(join(network, leader, 1));
     assert!(
         timeout(Duration::from_millis(500), &mut joining)
@@ -134,7 +136,8 @@ async fn follower_needs_no_snapshot_after_a_short_outage() {
 #[tokio::test(start_paused = true)]
 async fn unreachable_follower_holds_little_log_and_no_segments() {
     let (hosts, mut nodes) = loaded(3).await;
-    let (network, leader) = (&hosts[0].network, nodes[0].clone());
+    let network = &hosts[0].network;
+    let leader = nodes[0].clone();
     // The second time, it dies while it receives a snapshot.
     for transfers in 1..=2 {
         nodes[2].abort();
@@ -142,7 +145,8 @@ async fn unreachable_follower_holds_little_log_and_no_segments() {
         sleep(Duration::from_secs(5)).await;
         for round in 0..2 * KEYS {
             update(&leader, round).await;
-            let (log, segments) = (leader.status().log_bytes, hosts[0].bytes(SEGMENTS));
+            let log = leader.status().log_bytes;
+            let segments = hosts[0].bytes(SEGMENTS);
             assert!(log < DATA_BYTES, "{log} at {round}");
             assert!(segments < DATA_BYTES * 3 / 2, "{segments} at {round}");
         }

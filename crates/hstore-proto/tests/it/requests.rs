@@ -85,7 +85,8 @@ fn range_converts_every_field() {
     };
     let sorted = |order, target| range(|r| (r.sort_order, r.sort_target) = (order, target));
     let until = |end| range(|r| r.range_end = text(end));
-    let (start, end) = (text("k"), text("m"));
+    let start = text("k");
+    let end = text("m");
     let table = [
         (range(unchanged), plain()),
         (until("m"), Range::new(KeyRange::Span { start, end })),

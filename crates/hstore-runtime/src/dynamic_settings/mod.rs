@@ -93,16 +93,19 @@ pub fn format_value(value: &SettingValue) -> String {
 /// Parses a size within inclusive bounds.
 pub fn bytes_within(text: &str, (min, max): (u64, u64)) -> Result<u64, String> {
     let bytes = parse_bytes(text).filter(|bytes| (min..=max).contains(bytes));
-    let (min, max) = (format_bytes(min), format_bytes(max));
+    let min = format_bytes(min);
+    let max = format_bytes(max);
     bytes.ok_or_else(|| format!("use a size from {min} to {max}, such as 64MiB"))
 }
 
 /// Parses a duration within inclusive bounds. The unit is required, because etcd reads a bare
 /// number in its timing flags as milliseconds.
 pub fn duration_within(text: &str, (min_ms, max_ms): (u64, u64)) -> Result<Duration, String> {
-    let (min, max) = (Duration::from_millis(min_ms), Duration::from_millis(max_ms));
+    let min = Duration::from_millis(min_ms);
+    let max = Duration::from_millis(max_ms);
     let duration = parse_duration(text).filter(|duration| (min..=max).contains(duration));
-    let (min, max) = (format_duration(min), format_duration(max));
+    let min = format_duration(min);
+    let max = format_duration(max);
     duration.ok_or_else(|| {
         format!("use a duration from {min} to {max} with its unit, such as 250ms or 10s")
     })

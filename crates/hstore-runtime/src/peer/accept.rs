@@ -66,7 +66,8 @@ async fn serve_connection(
     node: &impl Accept,
 ) -> io::Result<()> {
     let (read, write) = split(stream);
-    let (mut reader, mut writer) = (FrameReader::new(read), FrameWriter::new(write));
+    let mut reader = FrameReader::new(read);
+    let mut writer = FrameWriter::new(write);
     let hello = async {
         if reader.preface().await? != PREFACE {
             return Err(io::ErrorKind::InvalidData.into());

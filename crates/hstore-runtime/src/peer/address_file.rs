@@ -104,7 +104,8 @@ fn decode(text: &str) -> Vec<(Query, Record)> {
 
 fn decode_line(line: &str) -> Option<(Query, Record)> {
     let mut words = line.split(' ');
-    let (kind, name) = (words.next()?, words.next()?);
+    let kind = words.next()?;
+    let name = words.next()?;
     let addresses: Vec<IpAddr> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
     let query = match (kind, &addresses[..]) {
         ("host", [_, ..]) => Query::Host(name.to_owned()),
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn all_names_of_an_address_are_saved() {
-        let (dir, address) = (directory(), [10, 0, 0, 2].into());
+        let dir = directory();
+        let address = [10, 0, 0, 2].into();
         let record = Record::of_address(address, vec!["b.test".into(), "a.test".into()]);
         let records = vec![(Query::Reverse(address), record.unwrap())];
         save(dir.path(), records.clone()).unwrap();

@@ -77,7 +77,8 @@ async fn prepare_members(node: &Node, transport: &PeerTransport) {
 
 /// Returns the other members' peer URLs whose host is not an IP address.
 fn named_peers(node: &Node) -> Vec<PeerAddress> {
-    let (membership, topology) = (node.roster().membership, node.topology());
+    let membership = node.roster().membership;
+    let topology = node.topology();
     let mut peers = Vec::new();
     for (id, member) in membership
         .members
@@ -106,7 +107,8 @@ async fn save_records(resolver: &Resolver, data: PathBuf) {
     loop {
         sleep(INTERVAL).await;
         let records = address_file::encode(&resolver.kept());
-        let (data, is_saved) = (data.clone(), saved.as_ref() == Some(&records));
+        let data = data.clone();
+        let is_saved = saved.as_ref() == Some(&records);
         if is_saved && records.is_empty() {
             continue;
         }

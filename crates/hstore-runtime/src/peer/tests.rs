@@ -299,7 +299,8 @@ async fn rejected_peer_is_disconnected_even_if_it_keeps_sending() {
 #[tokio::test]
 async fn small_frames_share_an_allocation() {
     let (client, server) = duplex(100_000);
-    let (mut writer, mut reader) = (FrameWriter::new(client), FrameReader::new(server));
+    let mut writer = FrameWriter::new(client);
+    let mut reader = FrameReader::new(server);
     let mut frames = Vec::new();
     for _ in 0..200 {
         writer.send([Bytes::from(vec![7; 300])]).await.unwrap();

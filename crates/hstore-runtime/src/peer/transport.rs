@@ -86,7 +86,8 @@ impl PeerTransport {
     /// Parses a peer's address, and waits until it can be dialed.
     async fn resolve(&self, address: &str) -> io::Result<Address> {
         let address: Address = host_port(address).parse().map_err(io::Error::other)?;
-        let (host, resolver) = (address.host(), self.resolver());
+        let host = address.host();
+        let resolver = self.resolver();
         resolver.keep(&Query::Host(host.to_owned()));
         let slow = |_| {
             io::Error::other(format!(
@@ -174,7 +175,8 @@ async fn handshake(
     hello: &Hello,
 ) -> Result<Duplex, TransportError> {
     let (read, write) = split(stream);
-    let (mut reader, mut writer) = (FrameReader::new(read), FrameWriter::new(write));
+    let mut reader = FrameReader::new(read);
+    let mut writer = FrameWriter::new(write);
     writer.preface(&PREFACE);
     let sent = writer.send([hello.encode()]).await;
     sent.map_err(|error| connect_error(&error))?;

@@ -255,7 +255,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_frame_uses_vectored_write_and_preallocated_read() {
-        let (small, large) = (Bytes::from(vec![1; 10]), Bytes::from(vec![2; 200_000]));
+        let small = Bytes::from(vec![1; 10]);
+        let large = Bytes::from(vec![2; 200_000]);
         let frames = [small.clone(), large, small];
         let mut stream = PartialWriter::default();
         let mut writer = FrameWriter::new(&mut stream);

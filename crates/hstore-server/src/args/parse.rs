@@ -40,7 +40,8 @@ fn respell(arguments: &[OsString]) -> Vec<OsString> {
     let is_format = |word: Option<&OsString>| {
         word.is_some_and(|word| Output::from_str(&word.to_string_lossy(), true).is_ok())
     };
-    let (mut command, mut words) = (&root, arguments.to_vec());
+    let mut command = &root;
+    let mut words = arguments.to_vec();
     for index in 1..words.len() {
         let lowercase = words[index].to_ascii_lowercase();
         let lacks_host = match &arguments[index + 1..] {

@@ -220,7 +220,8 @@ pub(super) fn plan_point<'a>(
         .find(is_origin)
         .filter(|_| point.source_cluster.is_none())
     {
-        let (chosen, origin) = (plan.catalog().cluster(), origin.cluster());
+        let chosen = plan.catalog().cluster();
+        let origin = origin.cluster();
         output::eprint_line(format_args!(
             "note: using cluster {chosen}, which continues {origin}; if it was only a copy, \
                  pass --source-cluster {origin}"

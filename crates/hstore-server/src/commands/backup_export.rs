@@ -50,7 +50,8 @@ async fn export(args: &BackupExport, output: Output) -> Result<(), ExportStop> {
             output::eprint_line(format_args!("note: {note}"));
         }
     }
-    let (cluster, revision) = (keys.cluster, keys.revision);
+    let cluster = keys.cluster;
+    let revision = keys.revision;
     let summary = if output.is_json() {
         json!({ "pairs": pairs, "revision": revision.0, "cluster_id": cluster.to_string() })
             .to_string()

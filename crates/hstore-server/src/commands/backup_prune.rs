@@ -79,7 +79,8 @@ pub(super) async fn run(
 }
 
 fn describe(archive: &Archive, catalog: &Catalog) -> String {
-    let (cluster, ranges) = (catalog.cluster(), catalog.ranges());
+    let cluster = catalog.cluster();
+    let ranges = catalog.ranges();
     let contents = match ranges.first().zip(ranges.last()) {
         Some((oldest, newest)) => format!(
             "revisions {} to {}, until {}",

@@ -26,7 +26,8 @@ pub(super) fn lookups(
     args: &Targets,
     scope: Scope,
 ) -> Vec<LocalBoxFuture<'_, Result<Target, CommandError>>> {
-    let (host, cluster) = (args.host.as_deref(), args.cluster.as_deref());
+    let host = args.host.as_deref();
+    let cluster = args.cluster.as_deref();
     if args.nodes.is_empty() {
         let hosts = split_list(host.unwrap_or_default());
         return hosts
@@ -45,7 +46,8 @@ pub(super) async fn run(
     output: Output,
     action: impl AsyncFn(&Target) -> Result<Outcome, CommandError>,
 ) -> Result<Exit, CommandError> {
-    let (mut errors, mut any_succeeded) = (Vec::new(), false);
+    let mut errors = Vec::new();
+    let mut any_succeeded = false;
     for target in targets {
         let result = async {
             let target = target.await?;

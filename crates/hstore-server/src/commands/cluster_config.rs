@@ -21,7 +21,8 @@ pub(super) async fn change(
     value: Option<String>,
     output: Output,
 ) -> Result<Exit, CommandError> {
-    let (key, node) = (target.key, target.node.as_deref());
+    let key = target.key;
+    let node = target.node.as_deref();
     let view = find_cluster(&target.selector, node).await?;
     let member = node.map(|node| view.member(node)).transpose()?;
     let request = ChangeSettingsRequest {

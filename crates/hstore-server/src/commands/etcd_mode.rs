@@ -117,10 +117,8 @@ fn create_certificates(
     translation: &Translation,
     settings: &Settings,
 ) -> Result<(), CommandError> {
-    let (files, urls) = (
-        settings.security.supplied.clone().unwrap_or_default(),
-        &settings.urls,
-    );
+    let files = settings.security.supplied.clone().unwrap_or_default();
+    let urls = &settings.urls;
     for (key, files, urls) in [
         ("skip-server-verification", files.client, &urls.client),
         ("peer-skip-server-verification", files.peer, &urls.peer),
@@ -202,7 +200,8 @@ fn native_command(
         CliCommand::Join(join) => &mut join.launch,
         _ => unreachable!("the subcommand is start or join"),
     };
-    let (members, is_joining) = (options.initial_cluster(), translation.start == Start::Join);
+    let members = options.initial_cluster();
+    let is_joining = translation.start == Start::Join;
     let listed = |(name, address)| Listed {
         name,
         address,

@@ -57,7 +57,8 @@ async fn fetch_listing(list: &List, registry: &Registry) -> Result<Listing, Comm
         }
         discovered
     };
-    let (mut clusters, mut rows) = (Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut rows = Vec::new();
     for view in discovered {
         let cluster = view.description;
         rows.extend(
@@ -115,7 +116,9 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
 fn describe_waiting(list: &List) -> Vec<String> {
     let nodes = registry::waiting(list.cluster.as_deref()).into_iter();
     let lines = nodes.map(|node| {
-        let (pid, address, data) = (node.pid, node.client_address, output::path(&node.data));
+        let pid = node.pid;
+        let address = node.client_address;
+        let data = output::path(&node.data);
         format!("the node in {data} (process {pid}) is waiting for its cluster at {address}")
     });
     lines.collect()

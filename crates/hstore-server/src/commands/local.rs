@@ -116,7 +116,8 @@ impl LocalCluster {
             is_inside && !nodes.iter().any(|it| data_dir::same_dir(it, &node.data))
         });
         if let Some(node) = orphans.first() {
-            let (name, data) = (&node.name, node.data.display());
+            let name = &node.name;
+            let data = node.data.display();
             let hint = format!("hstore-server stop --all --cluster {}", node.cluster_id);
             return Err(command_error!(
                 Conflict,

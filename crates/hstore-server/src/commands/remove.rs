@@ -30,7 +30,8 @@ pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, Command
     // Try the member itself last.
     view.nodes
         .sort_by_key(|node| node.host == member.client_address);
-    let (name, id) = (member.name, member.node_id);
+    let name = member.name;
+    let id = member.node_id;
     let removal = view
         .on_first_reachable(async |node| node.remove_member(id, deadline - Instant::now()).await);
     // Both wait for a quorum, so the advice must not use up the time of the removal.
@@ -78,7 +79,8 @@ async fn rotations(node: &AdminClient) -> Vec<&'static str> {
 }
 
 fn confirm(view: &ClusterView, member: &Member) -> Result<(), CommandError> {
-    let (cluster, name) = (&view.description.cluster_name, &member.name);
+    let cluster = &view.description.cluster_name;
+    let name = &member.name;
     let voters = view.description.members.iter().filter(|row| row.voter);
     let remaining = voters
         .filter(|row| row.member.as_ref() != Some(member))

@@ -66,7 +66,8 @@ async fn restart_all(args: &Targets, output: Output) -> Result<Exit, CommandErro
                 .hint("hstore-server restart DIR   starts the node in a data directory"),
         );
     }
-    let (mut errors, mut any_succeeded) = (Vec::new(), false);
+    let mut errors = Vec::new();
+    let mut any_succeeded = false;
     for (index, group) in groups.iter().enumerate() {
         let restarts = group.iter().map(async |target| {
             if let (Target::Running(node), 1..) = (target, index) {
@@ -119,7 +120,8 @@ async fn wait_for_others(
             return Ok(());
         };
         if Instant::now() >= deadline {
-            let (name, other) = (&node.name, &other.name);
+            let name = &node.name;
+            let other = &other.name;
             return Err(command_error!(
                 Timeout,
                 "{name} was not restarted, because {other} is not healthy"

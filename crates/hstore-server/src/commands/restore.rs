@@ -34,7 +34,8 @@ pub(super) async fn run(restore: &Restore, output: Output) -> Result<Exit, Comma
 }
 
 async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError> {
-    let (source, point) = (&restore.source, restore.point.get());
+    let source = &restore.source;
+    let point = restore.point.get();
     let source_cluster = restore.point.source_cluster;
     let identities = Identities::read(&restore.keys.identity)?;
     let password = restore.root_password_file.as_deref();
@@ -60,7 +61,8 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     }
     let file = SnapshotFile::open(source, &identities)?;
     let header = file.read()?.header().clone();
-    let (revision, cluster) = (header.revision, header.cluster_id);
+    let revision = header.revision;
+    let cluster = header.cluster_id;
     let has_point = [RestorePoint::Latest, RestorePoint::Revision(revision)].contains(&point);
     if !has_point || source_cluster.is_some_and(|id| id != cluster) || needs_log {
         let content = format!("revision {revision} of cluster {cluster}");

@@ -56,7 +56,8 @@ pub(super) fn convert(path: &Path, dir: &Path) -> Result<PathBuf, CommandError> 
         last,
         membership: Membership::default(),
     };
-    let (disk, mut progress) = (Arc::new(OsDisk::new()), progress_printer());
+    let disk = Arc::new(OsDisk::new());
+    let mut progress = progress_printer();
     let written = snapshot.restore(disk, dir, &cluster, &machine, &mut progress);
     written.map_err(file_error)
 }
@@ -102,7 +103,9 @@ pub(super) async fn run(
 }
 
 pub(super) fn progress_printer() -> impl FnMut(hstore_etcd_snapshot::Progress) {
-    let (mut step, mut printer, mut done_bytes) = ("", Progress::new("", 0), 0);
+    let mut step = "";
+    let mut printer = Progress::new("", 0);
+    let mut done_bytes = 0;
     move |update| {
         if update.step != step {
             (step, done_bytes) = (update.step, 0);

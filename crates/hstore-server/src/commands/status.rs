@@ -108,10 +108,8 @@ async fn query(member: &MemberRef) -> Result<Report, CommandError> {
 }
 
 fn standby_report(state: GetStandbyResponse) -> Report {
-    let (cluster, process) = (
-        state.cluster.unwrap_or_default(),
-        state.process.unwrap_or_default(),
-    );
+    let cluster = state.cluster.unwrap_or_default();
+    let process = state.process.unwrap_or_default();
     let own = cluster
         .members
         .into_iter()
@@ -128,9 +126,11 @@ fn standby_report(state: GetStandbyResponse) -> Report {
         process: Some(process),
         ..NodeStatusResponse::default()
     };
-    let (mut lines, mut json) = (lines(&node), as_json(&node));
+    let mut lines = lines(&node);
+    let mut json = as_json(&node);
     lines.retain(|(name, _)| ["node", "cluster", "client", "data"].contains(name));
-    let (member, id) = (node.member.unwrap_or_default(), node.cluster_id);
+    let member = node.member.unwrap_or_default();
+    let id = node.cluster_id;
     let target = format!(
         "-h {} {} --cluster {id:016x}",
         member.client_address, member.name

@@ -146,7 +146,8 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
     let Some(member) = &target.member() else {
         return Ok(ALREADY_STOPPED);
     };
-    let (name, deadline) = (target.name(), Instant::now() + stop.targets.timeout);
+    let name = target.name();
+    let deadline = Instant::now() + stop.targets.timeout;
     let node = connect_with_deadline(member, deadline).await?;
     match node.enter_standby(stop.force).await {
         Err(error) if error.code == ErrorCode::Unsupported => {
@@ -172,10 +173,8 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
         }
         sleep(POLL_INTERVAL * 5).await;
     };
-    let (host, name) = (
-        &node.host,
-        hstore_doctor::nodes::name_of(&view, view.node_id),
-    );
+    let host = &node.host;
+    let name = hstore_doctor::nodes::name_of(&view, view.node_id);
     let resume = format!(
         "hstore-server restart -h {host} {name} --cluster {:016x}{} resumes it",
         view.cluster_id,

@@ -84,8 +84,10 @@ fn confirm(view: &ClusterView, status: &UpgradeStatus) -> Result<(), CommandErro
 }
 
 fn print(view: &ClusterView, status: &UpgradeStatus, output: Output) {
-    let (cluster, release) = (&view.description.cluster_name, &status.oldest_release);
-    let (current, target) = (status.cluster_version, status.target_version);
+    let cluster = &view.description.cluster_name;
+    let release = &status.oldest_release;
+    let current = status.cluster_version;
+    let target = status.target_version;
     if output.is_json() {
         return output::print_line(json!({
             "cluster": cluster,

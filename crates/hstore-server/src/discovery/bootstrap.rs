@@ -108,7 +108,8 @@ impl Agreement {
         let members = || responses(results).filter(|(_, node)| node.cluster_id != 0);
         let clusters: BTreeMap<u64, String> = members()
             .map(|(seed, node)| {
-                let (name, id) = (&node.cluster_name, node.cluster_id);
+                let name = &node.cluster_name;
+                let id = node.cluster_id;
                 (
                     id,
                     format!("{seed} belongs to cluster {name:?} ({id:016x})"),
@@ -134,7 +135,8 @@ impl Agreement {
 
     /// Records the set to publish, and returns the reason to wait unless this node is the founder.
     fn may_found(&mut self, results: &[SeedResult], published: &[u64]) -> Result<(), String> {
-        let (own, expect) = (self.incarnation, self.expect as usize);
+        let own = self.incarnation;
+        let expect = self.expect as usize;
         let silent = results.iter().filter(|result| result.responses.is_empty());
         if let Some(seeds) = list(silent.map(|result| result.seed.as_str())) {
             return Err(format!("no response from {seeds}"));
@@ -213,7 +215,8 @@ impl SeedResult {
             }
         }
         if results.is_empty() {
-            let (seed, responses) = (seed.to_owned(), Vec::new());
+            let seed = seed.to_owned();
+            let responses = Vec::new();
             results.push(Self { seed, responses });
         }
         results

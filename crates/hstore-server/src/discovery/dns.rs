@@ -156,7 +156,8 @@ async fn resolve_service(name: &str) -> Result<Vec<Candidate>, ResolveError> {
     let lookups = targets
         .iter()
         .map(|(host, port)| resolve_target(&resolver, host, *port));
-    let (mut candidates, mut last_error) = (Vec::new(), None);
+    let mut candidates = Vec::new();
+    let mut last_error = None;
     for result in join_all(lookups).await {
         match result {
             Ok(found) => candidates.extend(found),

@@ -202,7 +202,8 @@ pub(crate) fn bind(
     previous: Option<(SocketAddr, SocketAddr)>,
     local_nodes: &[RunningNode],
 ) -> Result<Ports, CommandError> {
-    let (client_ip, peer_ip) = (hosts.client.1, hosts.peer.1);
+    let client_ip = hosts.client.1;
+    let peer_ip = hosts.peer.1;
     let client_port = settings.listen.as_ref().and_then(|endpoint| endpoint.port);
     let peer_port = settings
         .peer_listen
@@ -283,7 +284,9 @@ fn bind_others(
         (Purpose::Peer, ports.peer.bound),
     ];
     for &(purpose, address) in &hosts.others {
-        let (flag, ip, port) = (purpose.flag(), address.ip(), address.port());
+        let flag = purpose.flag();
+        let ip = address.ip();
+        let port = address.port();
         let same = bound.iter().find(|own| own.1 == address);
         if let (Purpose::Client { .. }, Some((first @ Purpose::Client { .. }, _))) = (purpose, same)
         {

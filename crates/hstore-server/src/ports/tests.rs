@@ -109,10 +109,8 @@ fn url_lists_add_listeners_and_the_first_is_advertised() {
     assert!(ports.client.advertised.starts_with("127.0.0.2:"));
     assert_eq!(ports.peer.advertised, "proxy:7");
     let sockets = ports.sockets(&urls).unwrap().into_iter();
-    let (client, metrics) = (
-        Purpose::Client { is_plain: true },
-        Purpose::Metrics { is_plain: true },
-    );
+    let client = Purpose::Client { is_plain: true };
+    let metrics = Purpose::Metrics { is_plain: true };
     let purposes: Vec<Purpose> = sockets.map(|(purpose, _)| purpose).collect();
     assert_eq!(purposes, [client, Purpose::Peer, client, metrics]);
 }

@@ -12,7 +12,8 @@ pub(super) fn bind(ports: &mut Ports, settings: &Settings) -> Result<(), Command
     let urls = &settings.urls;
     for (index, url) in urls.client.iter().chain(&urls.metrics).enumerate() {
         let Some(path) = &url.socket else { continue };
-        let (address, is_plain) = (ListenAddress::Unix(path.clone()), !url.is_tls);
+        let address = ListenAddress::Unix(path.clone());
+        let is_plain = !url.is_tls;
         let is_client = index < urls.client.len();
         if is_client
             && let Some(first) = urls.client[..index]

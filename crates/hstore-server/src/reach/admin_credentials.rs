@@ -146,7 +146,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         fs::write(&path, "of the file\n").unwrap();
-        let (file, env_password) = (Some(path.as_path()), Some("of the variable".to_owned()));
+        let file = Some(path.as_path());
+        let env_password = Some("of the variable".to_owned());
         let terminal = Some(fake_prompt as Prompt);
         for (file, env_password, terminal, expected) in [
             (file, env_password.clone(), terminal, "of the file"),

@@ -59,7 +59,8 @@ pub(crate) fn init(
         None => ["HSTORE_CACERT", "HSTORE_CERT", "HSTORE_KEY"].map(variable),
     };
     let ca = flags.cacert.clone().or(ca);
-    let (cert, key) = (flags.cert.clone().or(cert), flags.key.clone().or(key));
+    let cert = flags.cert.clone().or(cert);
+    let key = flags.key.clone().or(key);
     let requires_tls = context.is_some_and(|saved| saved.hosts.contains("https://"));
     let identity: Option<(&Path, &Path)> = cert.as_deref().zip(key.as_deref().or(cert.as_deref()));
     if ca.is_some() || identity.is_some() || requires_tls {

@@ -100,7 +100,8 @@ impl ClusterView {
             );
         }
         member.ok_or_else(|| {
-            let (cluster, names) = (&self.description.cluster_name, self.member_names());
+            let cluster = &self.description.cluster_name;
+            let names = self.member_names();
             command_error!(NodeNotFound, "cluster {cluster} has no member {node}")
                 .hint(format!("its members are {}", names.join(", ")))
         })

@@ -174,14 +174,16 @@ async fn check_namesakes(node: StoppedNode, scope: Scope) -> Target {
         let Some(member) = view.member(&node.name).ok().filter(is_other) else {
             continue;
         };
-        let (name, host) = (member.name.clone(), member.client_address.clone());
+        let name = member.name.clone();
+        let host = member.client_address.clone();
         if is_same_cluster
             && scope == Scope::DefaultHost
             && let Ok(member) = view.member_ref(&name).await
         {
             return Target::Remote(member);
         }
-        let (data, cluster) = (output::path(&node.data), &view.description.cluster_name);
+        let data = output::path(&node.data);
+        let cluster = &view.description.cluster_name;
         output::eprint_line(format_args!(
             "note: {name} is the node in {data}; for the member of cluster {cluster}, use -h {host}"
         ));
@@ -322,7 +324,8 @@ fn holds_cluster(data: &Path, cluster: Option<&str>) -> bool {
 /// Returns the stopped local nodes of `cluster`, except those that a running cluster has removed. A
 /// reboot can clear the registry, so the default data directories count too.
 pub(crate) async fn stopped(cluster: Option<&str>) -> Result<Vec<StoppedNode>, CommandError> {
-    let (registry, cwd) = (Registry::for_current_user(), data_dir::current_dir()?);
+    let registry = Registry::for_current_user();
+    let cwd = data_dir::current_dir()?;
     let known = registered_nodes(&registry);
     let mut dirs: Vec<_> = known
         .iter()

@@ -70,7 +70,8 @@ pub(crate) struct Banner {
 impl Banner {
     /// Logs the facts that the `ready` event lacks, except for the token.
     pub(crate) fn log(&self) {
-        let (version, data) = (&self.version, self.data.display());
+        let version = &self.version;
+        let data = self.data.display();
         tracing::info!(version, %data, "started hstore with cluster id {}", self.cluster_id);
         if self.insecure {
             tracing::warn!("other machines can connect without encryption");

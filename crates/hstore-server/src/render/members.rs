@@ -106,7 +106,9 @@ pub(crate) fn table(rows: &[MemberRow]) -> String {
 /// Summarizes a cluster's health and the number of voter failures that it can tolerate.
 pub(crate) fn health_summary(cluster: &ClusterDescription) -> String {
     let health = ClusterHealth::of(cluster);
-    let (all, up, quorum) = (health.voters, health.responding, health.majority());
+    let all = health.voters;
+    let up = health.responding;
+    let quorum = health.majority();
     let name = &cluster.cluster_name;
     if !health.has_quorum {
         let cause = if up < quorum {

@@ -49,10 +49,8 @@ impl Directory {
         if record.as_ref().is_some_and(|it| it.moving_to.is_some()) {
             return Ok(Directory::Leaving);
         }
-        let (has_etcd, has_kept) = (
-            is_etcd_directory(data),
-            is_etcd_directory(&data.join(ETCD_KEPT)),
-        );
+        let has_etcd = is_etcd_directory(data);
+        let has_kept = is_etcd_directory(&data.join(ETCD_KEPT));
         Ok(match read_identity(data)? {
             _ if has_etcd && has_kept => Directory::Mixed,
             Some(identity) if identity.stage != Stage::Unassigned => {

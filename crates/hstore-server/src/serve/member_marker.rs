@@ -123,10 +123,8 @@ pub(super) fn reset(data: &Path) -> Result<(), CommandError> {
     let name = read_id(&data.join(RECORD))
         .map(kept_name)
         .filter(|it| !data.join(it).exists());
-    let (staging, name) = (
-        data.join(STAGING),
-        name.unwrap_or_else(|| kept_name(random_nonzero())),
-    );
+    let staging = data.join(STAGING);
+    let name = name.unwrap_or_else(|| kept_name(random_nonzero()));
     // These two may instead be the operator's certificates, and the log of a restored etcd member.
     let has_ca = data.join("tls/admin.pem").exists() && data.join("tls/trust.json").exists();
     let is_etcd_log = |name: &String| name.strip_suffix(".wal").is_some_and(|it| it.contains('-'));

@@ -65,7 +65,8 @@ impl Progress {
     /// terminal or script may start next. In the foreground, the log shows the reason.
     pub(crate) fn waiting(self, reason: &str) {
         if self == Progress::Pipe {
-            let (reason, pid) = (reason.to_owned(), std::process::id());
+            let reason = reason.to_owned();
+            let pid = std::process::id();
             send(&Report::Waiting { reason, pid });
         }
     }
@@ -162,10 +163,8 @@ pub(super) fn log_etcd_progress() -> impl FnMut(hstore_etcd_snapshot::Progress) 
     move |update| {
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
-            let (done, total) = (
-                output::bytes(update.done_bytes),
-                output::bytes(update.total_bytes),
-            );
+            let done = output::bytes(update.done_bytes);
+            let total = output::bytes(update.total_bytes);
             tracing::info!(%done, %total, "{}", update.step);
         }
     }

@@ -58,7 +58,9 @@ pub(super) fn check(data: &Path, identity: &Identity) -> Result<(), CommandError
     if !is_recorded(data, identity) {
         return Ok(());
     }
-    let (data, name, id) = (data.display(), &identity.cluster_name, identity.cluster);
+    let data = data.display();
+    let name = &identity.cluster_name;
+    let id = identity.cluster;
     Err(command_error!(
         NodeRemoved,
         "the node in {data} was removed from the cluster {name} ({id})"

@@ -62,7 +62,8 @@ pub(super) async fn start(
         Box::pin(apply_force(options, registry, start.forces_new_cluster)).await?;
     }
     let (plan, preflight, lock) = Box::pin(plan_and_lock(options, registry, OsDisk::new())).await?;
-    let (settings, location) = (&plan.settings, &plan.location);
+    let settings = &plan.settings;
+    let location = &plan.location;
     let data = location.data.clone();
     bootstrap::check_finished(&data)?;
     configure_process(options, &plan)?;
@@ -102,7 +103,8 @@ pub(super) async fn start(
     }
     let initial_voters = admission.initial_voters()?;
 
-    let (settings, security) = (plan.settings, plan.security);
+    let settings = plan.settings;
+    let security = plan.security;
     let mut member = Member {
         name: record.name.clone(),
         started_as: None,
@@ -405,7 +407,8 @@ fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &No
 }
 
 fn configure_process(options: &ServeOptions, plan: &StartPlan) -> Result<(), CommandError> {
-    let (settings, data) = (&plan.settings, &plan.location.data);
+    let settings = &plan.settings;
+    let data = &plan.location.data;
     let file = if options.background || options.shell {
         let path = data.join(logging::FILE);
         let file = logging::LogFile::open(data, options.background).io_context(path.display())?;

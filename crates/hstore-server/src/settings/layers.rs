@@ -109,7 +109,8 @@ impl Layer {
 
     /// Returns the defaults, scaling the cache and the connections to the memory limit if there is one.
     pub(crate) fn defaults(memory_bytes: Option<u64>) -> Layer {
-        let (mut layer, plan) = (Layer::default(), MemoryPlan::new(memory_bytes));
+        let mut layer = Layer::default();
+        let plan = MemoryPlan::new(memory_bytes);
         for key in KEYS {
             let value = match key.name {
                 "cache-bytes" => Some(format_bytes(plan.cache as u64)),
@@ -205,9 +206,11 @@ impl Layer {
         let mut layer = Layer::default();
         let mut problems = Vec::new();
         for (name, value) in &table {
-            let (line, name) = (line_at(name.span().start), name.get_ref());
+            let line = line_at(name.span().start);
+            let name = name.get_ref();
             if let Some(option) = ClusterOption::find(name) {
-                let (path, key) = (path.to_owned(), option.name);
+                let path = path.to_owned();
+                let key = option.name;
                 problems.push(Problem::ClusterKey { path, line, key });
                 continue;
             }
@@ -222,7 +225,8 @@ impl Layer {
             };
             match toml_to_text(key, value) {
                 Some(value) => {
-                    let (origin, line) = (origin.clone(), Some(line));
+                    let origin = origin.clone();
+                    let line = Some(line);
                     layer.0.insert(
                         key.name,
                         RawSetting {
@@ -252,7 +256,8 @@ impl Layer {
 
     /// Formats the layer as a settings file, optionally with origins as comments.
     pub(crate) fn to_toml(&self, with_origin: bool) -> String {
-        let (mut text, timing) = (String::new(), Timing::of(self));
+        let mut text = String::new();
+        let timing = Timing::of(self);
         for (key, entry) in self.iter() {
             let value = match key.kind {
                 Kind::Count | Kind::Switch => entry.value.clone(),

@@ -113,8 +113,8 @@ impl Settings {
         let first = |urls: &[String]| {
             Endpoint::parse(host_port(urls.iter().find(|url| uses_tls(url).is_some())?))
         };
-        let (first_client, first_peer) =
-            (first(&urls.advertised.client), first(&urls.advertised.peer));
+        let first_client = first(&urls.advertised.client);
+        let first_peer = first(&urls.advertised.peer);
         let settings = Settings {
             name: parser.optional("name", node_name),
             data: parser.optional("data", path),
@@ -201,7 +201,8 @@ impl Settings {
 
     /// Returns the request limits that `memory_bytes` allows, and logs those that it lowers.
     pub(crate) fn limits_within(&self, memory_bytes: Option<u64>) -> Limits {
-        let (mut limits, plan) = (self.limits, MemoryPlan::new(memory_bytes));
+        let mut limits = self.limits;
+        let plan = MemoryPlan::new(memory_bytes);
         let lower = |name: &str, bytes: &mut usize, max: usize, reason: &str| {
             if *bytes > max {
                 *bytes = max;

@@ -307,7 +307,8 @@ fn durations_are_recorded_with_a_single_unit() {
         ("auto-compaction", "1.5d, 5 revisions", "36h, 5 revisions"),
         ("name", "1h30m", "1h30m"),
     ] {
-        let (mut layer, mut record) = (Layer::default(), StartRecord::default());
+        let mut layer = Layer::default();
+        let mut record = StartRecord::default();
         layer.set(Key::find(key).unwrap(), text, Origin::Flag);
         layer.save(&mut record);
         assert_eq!(record.settings[key].as_str(), Some(recorded));

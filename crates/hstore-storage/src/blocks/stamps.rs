@@ -61,7 +61,8 @@ impl Stamps {
 
     /// Appends the encoding to a block that starts at `revision`; see docs/formats.md.
     pub(super) fn encode(&self, mut revision: Revision, body: &mut Vec<u8>) {
-        let (mut time_ms, mut users) = (0, BTreeMap::new());
+        let mut time_ms = 0;
+        let mut users = BTreeMap::new();
         for (first, stamp) in &self.0 {
             encode_varint(first.0.abs_diff(revision.0), body);
             encode_varint(stamp.time_ms.wrapping_sub(time_ms), body);
@@ -85,7 +86,9 @@ impl Stamps {
         records: usize,
         mut bytes: &[u8],
     ) -> Option<Stamps> {
-        let (mut stamps, mut time_ms, mut users) = (Vec::new(), 0_u64, vec![None]);
+        let mut stamps = Vec::new();
+        let mut time_ms = 0_u64;
+        let mut users = vec![None];
         while !bytes.is_empty() && stamps.len() < records {
             revision.0 = revision
                 .0
@@ -98,7 +101,8 @@ impl Stamps {
                     str::from_utf8(bytes.split_off(..len)?).ok()?,
                 )));
             }
-            let (user, is_lease_end) = (users.get(author / 2)?.clone(), author % 2 == 1);
+            let user = users.get(author / 2)?.clone();
+            let is_lease_end = author % 2 == 1;
             stamps.push((
                 revision,
                 Stamp {

@@ -173,7 +173,8 @@ fn value_lookup_requires_exact_position() {
         true,
     ))
     .unwrap();
-    let (position, error) = (Position::default(), Err(BlockError::Record));
+    let position = Position::default();
+    let error = Err(BlockError::Record);
     assert_eq!(malformed.value(position), error);
     assert_eq!(CachedBlock::new(malformed).value(position), error);
 }

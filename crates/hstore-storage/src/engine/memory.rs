@@ -364,7 +364,8 @@ mod tests {
 
     #[test]
     fn power_loss_drops_only_unsynced_writes() {
-        let (mut kept, mut lost) = (0, 0);
+        let mut kept = 0;
+        let mut lost = 0;
         for seed in 0..20 {
             let source = MemorySource::new();
             let (_number, engine) = source.create().unwrap();

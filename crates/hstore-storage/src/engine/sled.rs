@@ -157,7 +157,8 @@ impl SledEngine {
     fn apply(&self, changes: BTreeMap<Bytes, Option<Bytes>>) -> Result<(), EngineFault> {
         let mut batch = sled::Batch::default();
         let mut replaced = Vec::new();
-        let (mut large_keys, mut large_values) = (Vec::new(), Vec::new());
+        let mut large_keys = Vec::new();
+        let mut large_values = Vec::new();
         for (key, value) in changes {
             let old = self.db.get(&key).map_err(|error| fault("read", error))?;
             replaced.extend(old.and_then(|old| Stored::pointer(&old)));

@@ -149,7 +149,8 @@ impl ValueLog {
         while !values.is_empty() {
             let (number, file, start) = self.active_file()?;
             let step_end = (start + 1).next_multiple_of(SYNC_BYTES).min(FILE_BYTES);
-            let (mut end, mut slices) = (start, Vec::new());
+            let mut end = start;
+            let mut slices = Vec::new();
             while end < step_end
                 && let Some(value) = values.split_off_first()
             {
@@ -216,7 +217,8 @@ impl ValueLog {
 
     /// Reads an extent without verifying it.
     pub(super) fn read_extent(&self, extent: Extent, mode: IoMode) -> Option<Vec<u8>> {
-        let (number, offset) = (u64::from(extent.file), u64::from(extent.offset));
+        let number = u64::from(extent.file);
+        let offset = u64::from(extent.offset);
         let mut bytes = vec![0; extent.len as usize];
         let is_complete = match mode {
             IoMode::Blocking => self.file(number)?.read_exact_at(&mut bytes, offset).is_ok(),

@@ -28,7 +28,8 @@ impl Index {
         self.tree.update(&first, |leaf| {
             leaf.prefetch();
             let range = leaf.keys().search(&first).index..leaf.keys().len();
-            let (mut buffer, mut live) = (Vec::new(), Vec::with_capacity(range.len()));
+            let mut buffer = Vec::new();
+            let mut live = Vec::with_capacity(range.len());
             let Ok(()) = leaf.keys().try_for_each(range, |index, key| {
                 if leaf.is_live(index) && (resume.is_some() || keys.contains(key)) {
                     buffer.extend_from_slice(key);
@@ -43,7 +44,8 @@ impl Index {
                     sub: next.sub,
                     ..Meta::default()
                 };
-                let (key, previous) = (buffer.split_to(key_len), leaf.delete(index, &tombstone));
+                let key = buffer.split_to(key_len);
+                let previous = leaf.delete(index, &tombstone);
                 self.lease_keys.update(&key, Some(&previous), &tombstone);
                 self.records += 1;
                 next.sub += 1;

@@ -121,7 +121,8 @@ impl History {
 
     /// Returns the index of the first record for which `predicate` is false, by binary search.
     fn partition_point(&self, predicate: impl Fn(Meta) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = usize::midpoint(low, high);
             if predicate(self.at(middle)) {

@@ -58,8 +58,10 @@ impl Encoder {
     /// Appends an older record. Returns false if the history is now too long to be stored inline.
     #[inline]
     pub(super) fn push(&mut self, meta: &Meta) -> bool {
-        let (revision, created) = (meta.mod_revision.0 as u64, meta.create_revision.0 as u64);
-        let (sub, version) = (u64::from(meta.sub) << SUB_SHIFT, meta.version as u64);
+        let revision = meta.mod_revision.0 as u64;
+        let created = meta.create_revision.0 as u64;
+        let sub = u64::from(meta.sub) << SUB_SHIFT;
+        let version = meta.version as u64;
         let is_tombstone = (version, created, meta.lease) == (0, 0, 0);
         let is_wide = revision >> (64 - MOD_REVISION_SHIFT) != 0 || sub >> MOD_REVISION_SHIFT != 0;
         if is_tombstone && is_wide && sub >> BULK_REVISION_SHIFT == 0 {
@@ -135,10 +137,8 @@ impl Iterator for Decoder<'_> {
     #[inline]
     fn next(&mut self) -> Option<Meta> {
         let first = self.take()?;
-        let (revision, low) = (
-            first >> MOD_REVISION_SHIFT,
-            first % (1 << MOD_REVISION_SHIFT),
-        );
+        let revision = first >> MOD_REVISION_SHIFT;
+        let low = first % (1 << MOD_REVISION_SHIFT);
         let (sub, revision, created, version) = match first & KIND_MASK {
             CREATES => (low, revision, revision, 1),
             DELETES if first & HAS_LEASE != 0 => {
@@ -155,7 +155,8 @@ impl Iterator for Decoder<'_> {
             DELETES => (low, revision, 0, 0),
             UPDATES => {
                 let word = self.take()?;
-                let (created, version) = (word >> VERSION_BITS, word % (1 << VERSION_BITS));
+                let created = word >> VERSION_BITS;
+                let version = word % (1 << VERSION_BITS);
                 (low, revision, created, version)
             }
             _ => (first, self.take()?, self.take()?, self.take()?),

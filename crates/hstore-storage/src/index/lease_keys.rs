@@ -26,7 +26,8 @@ impl LeaseKeys {
     /// Moves `key` from the lease of its previous record to that of its newest.
     #[inline]
     pub(super) fn update(&mut self, key: &[u8], previous: Option<&Meta>, newest: &Meta) {
-        let (from, to) = (previous.map_or(0, lease_of), lease_of(newest));
+        let from = previous.map_or(0, lease_of);
+        let to = lease_of(newest);
         if from != to {
             self.set_attached(from, key, false);
             self.set_attached(to, key, true);
@@ -72,13 +73,11 @@ impl LeaseKeys {
             KeyRange::Span { end, .. } => Some(&end[..]),
             KeyRange::One(_) | KeyRange::From(_) => None,
         };
-        let (bounds, mut count) = (
-            Bounds {
-                start: Some(entries.start()),
-                end,
-            },
-            0,
-        );
+        let bounds = Bounds {
+            start: Some(entries.start()),
+            end,
+        };
+        let mut count = 0;
         let Ok(()) = self
             .entries
             .walk(bounds, Skip::Unchanged(Revision(0)), &mut |part| {

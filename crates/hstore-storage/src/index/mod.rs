@@ -69,7 +69,8 @@ impl Index {
         key: &[u8],
         meta: impl FnOnce(Option<Meta>) -> Meta,
     ) -> (Meta, Option<Position>) {
-        let (mut newest, mut previous) = (Meta::default(), None);
+        let mut newest = Meta::default();
+        let mut previous = None;
         self.tree
             .update(key, |leaf| (newest, previous) = leaf.push(key, meta));
         self.lease_keys.update(key, previous.as_ref(), &newest);

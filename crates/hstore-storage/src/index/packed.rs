@@ -99,7 +99,8 @@ impl PackedKeys {
     pub(super) fn search(&self, key: &[u8]) -> Slot {
         let heads = &self.heads[..self.len];
         // The entries before `index` are less than `key`. The last shares `shared` bytes with it.
-        let (mut index, mut shared) = (0, 0);
+        let mut index = 0;
+        let mut shared = 0;
         let is_occupied = loop {
             let rest = &key[shared..];
             let wanted = head(shared, rest);

@@ -166,7 +166,8 @@ impl Index {
         at: Revision,
         visit_max: usize,
     ) -> CountChunk {
-        let (mut count, mut visited) = (0, 0);
+        let mut count = 0;
+        let mut visited = 0;
         let next = self.walk(keys, from, Skip::Unchanged(at), |part| {
             match part {
                 Part::Skipped(live_keys) => count += live_keys,

@@ -35,7 +35,8 @@ impl Index {
         visit_max: usize,
         on_drop: &mut dyn FnMut(Position),
     ) -> bool {
-        let (mut keys_left, mut records_left) = (visit_max, SWEEP_RECORDS_MAX);
+        let mut keys_left = visit_max;
+        let mut records_left = SWEEP_RECORDS_MAX;
         while keys_left > 0 && records_left > 0 {
             let mut next = self.tree.next_leaf_start(&sweep.next).map(<[u8]>::to_vec);
             self.tree.update(&sweep.next, |leaf| {

@@ -280,7 +280,8 @@ impl Tree {
     fn split(&mut self) -> (Box<[u8]>, Tree) {
         let (separator, right) = match &mut self.node {
             Node::Leaf(leaf) => {
-                let (keys, middle) = (leaf.keys(), leaf.keys().len() / 2);
+                let keys = leaf.keys();
+                let middle = leaf.keys().len() / 2;
                 let separator = separators::between(&keys.key(middle - 1), &keys.key(middle));
                 (separator, Node::Leaf(Box::new(leaf.split_off(middle))))
             }

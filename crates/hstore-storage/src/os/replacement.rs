@@ -71,7 +71,8 @@ impl FileReplacement {
 
     /// Fails if the file has been renamed, or if a concurrent writer took it for a leftover.
     fn check_owns_path(&self) -> io::Result<()> {
-        let (own, named) = (self.file.metadata()?, fs::symlink_metadata(&self.path)?);
+        let own = self.file.metadata()?;
+        let named = fs::symlink_metadata(&self.path)?;
         if (own.dev(), own.ino()) != (named.dev(), named.ino()) {
             return Err(io::Error::other("replaced by another process"));
         }
@@ -159,7 +160,8 @@ mod tests {
         let path = dir.path().join("file");
         replace_file(&path, b"old").unwrap();
         let create = || FileReplacement::create(&path, "tmp", PRIVATE_MODE).unwrap();
-        let (first, second) = (create(), create());
+        let first = create();
+        let second = create();
         assert!(first.commit().is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "old");
         second.file().write_all(b"new").unwrap();

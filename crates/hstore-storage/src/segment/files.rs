@@ -213,7 +213,8 @@ impl SegmentFiles {
             let stems = parts.filter(|(stem, it)| stem.len() == 10 && *it == extension);
             stems.filter_map(|(stem, _)| stem.parse().ok()).collect()
         };
-        let (present, damaged) = (numbers(EXTENSION), numbers(DAMAGED_EXTENSION));
+        let present = numbers(EXTENSION);
+        let damaged = numbers(DAMAGED_EXTENSION);
         let last = present.last().max(damaged.last()).max(listed.last());
         let files = SegmentFiles {
             disk,
@@ -274,7 +275,8 @@ impl SegmentFiles {
 
     /// Moves a sealed segment here from the snapshot directory `from`, and verifies its outline.
     pub(crate) fn adopt(&self, from: &Path, info: SegmentInfo) -> Result<Segment, SnapshotError> {
-        let (path, number) = (file_path(from, info.number), self.next_number()?);
+        let path = file_path(from, info.number);
+        let number = self.next_number()?;
         let moved = self.disk.rename(&path, &file_path(&self.snapshots, number));
         moved.map_err(|error| SnapshotError::io("move", &path, error))?;
         let segment = Segment {

@@ -79,7 +79,8 @@ impl Segment {
             Ok(_) | Err(SnapshotError::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
-        let (mut blocks, mut outline) = (self.blocks(), OutlineBuilder::default());
+        let mut blocks = self.blocks();
+        let mut outline = OutlineBuilder::default();
         while let Some(bytes) = blocks.next()? {
             let block = blocks.decode(&bytes)?;
             let info = BlockInfo::new(&block, bytes.len(), Location::default());
@@ -91,14 +92,16 @@ impl Segment {
     /// Lists the blocks of a segment that has no usable outline, with `None` for each damaged part.
     /// It only follows the lengths, because a search could find a block within a client's value.
     pub(crate) fn find_blocks(&self) -> Result<Vec<Option<BlockInfo>>, SnapshotError> {
-        let (mut reader, mut found) = (self.blocks(), Vec::new());
+        let mut reader = self.blocks();
+        let mut found = Vec::new();
         loop {
-            let (segment, offset) = (self.info.number, reader.offset);
+            let segment = self.info.number;
+            let offset = reader.offset;
             match reader.next() {
                 Ok(None) => return Ok(found),
                 Ok(Some(bytes)) => {
-                    let (block, location) =
-                        (reader.decode(&bytes).ok(), Location { segment, offset });
+                    let block = reader.decode(&bytes).ok();
+                    let location = Location { segment, offset };
                     found.push(block.map(|it| BlockInfo::new(&it, bytes.len(), location)));
                 }
                 Err(error) if !error.is_damage() => return Err(error),

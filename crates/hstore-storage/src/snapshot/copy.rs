@@ -18,7 +18,8 @@ const FULL_BYTES_MAX: u64 = 4 << 20;
 /// Restores the newest snapshot from its copy, or the copy from the snapshot. Returns the path of
 /// the snapshot if it was restored. Nothing else may write a snapshot meanwhile.
 pub fn repair_from_copy(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, SnapshotError> {
-    let (newest, copy) = (newest_unverified(disk, dir)?.snapshot, dir.join(COPY));
+    let newest = newest_unverified(disk, dir)?.snapshot;
+    let copy = dir.join(COPY);
     if let Some(header) = verify(disk, &copy)?
         && let path = dir.join(file_name(header.last))
         && newest.as_ref().is_none_or(|(newest, _)| *newest <= path)

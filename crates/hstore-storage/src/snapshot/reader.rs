@@ -173,7 +173,8 @@ pub(crate) fn check_preamble(path: &Path, file: &dyn File) -> Result<(), Snapsho
 }
 
 pub(super) fn too_new(path: &Path, found: u8) -> SnapshotError {
-    let (path, known) = (path.into(), VERSION);
+    let path = path.into();
+    let known = VERSION;
     SnapshotError::TooNew { path, found, known }
 }
 

@@ -83,7 +83,8 @@ impl StreamDecoder {
             return Ok(None);
         }
         let bytes = self.input.split_to(FRAME_BYTES + frame.length).freeze();
-        let (kind, payload) = (frame.kind, bytes.slice(FRAME_BYTES..));
+        let kind = frame.kind;
+        let payload = bytes.slice(FRAME_BYTES..);
         if !format::checksum_matches(&frame, &bytes[..FRAME_BYTES], &payload)
             || u64::from(frame.number) != self.totals.chunks
         {

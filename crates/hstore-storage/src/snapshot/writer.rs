@@ -132,7 +132,8 @@ impl SnapshotWriter {
             return Err(SnapshotError::ReservedKind { kind });
         }
         if payload.len() > CHUNK_BYTES_MAX {
-            let (bytes, max) = (payload.len(), CHUNK_BYTES_MAX);
+            let bytes = payload.len();
+            let max = CHUNK_BYTES_MAX;
             return Err(SnapshotError::ChunkTooLarge { bytes, max });
         }
         encode_chunk(&mut self.buffer, self.chunks, kind, payload);
@@ -149,7 +150,8 @@ impl SnapshotWriter {
     /// Writes the footer and durably publishes the snapshot. Returns its path.
     pub fn finish(mut self) -> Result<PathBuf, SnapshotError> {
         self.write_footer()?;
-        let (disk, file) = (self.disk.as_ref(), self.file.as_ref());
+        let disk = self.disk.as_ref();
+        let file = self.file.as_ref();
         publish(disk, file, &self.temporary, &self.path, &self.dir)?;
         Ok(self.path)
     }

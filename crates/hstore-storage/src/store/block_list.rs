@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn random_changes_match_an_ordered_map() {
-        let (mut list, mut model) = (BlockList::default(), BTreeMap::new());
+        let mut list = BlockList::default();
+        let mut model = BTreeMap::new();
         let mut rng = Rng::new(1);
         for _ in 0..2000 {
             let info = block(rng.below(64) as u64);

@@ -52,7 +52,8 @@ impl Selection {
     /// Takes the `records` of `key`, which ascend by rank, until one does not fit. Returns the
     /// number that it has examined.
     fn offer(&mut self, key: &[u8], records: impl Iterator<Item = (Rank, Meta)>) -> usize {
-        let (mut copied_key, mut examined) = (None, 0);
+        let mut copied_key = None;
+        let mut examined = 0;
         for (rank, meta) in records {
             examined += 1;
             if self.omitted.is_some_and(|(omitted, _)| rank >= omitted) {
@@ -120,8 +121,10 @@ impl Store {
         limit: usize,
     ) -> Result<ChangeList, StoreFault> {
         let _index = self.hold_index()?;
-        let (bounds, mut period) = (self.bounds(), FIRST_PERIOD);
-        let (oldest, last) = (bounds.compacted.0 - 1, bounds.revision.0.min(before.0 - 1));
+        let bounds = self.bounds();
+        let mut period = FIRST_PERIOD;
+        let oldest = bounds.compacted.0 - 1;
+        let last = bounds.revision.0.min(before.0 - 1);
         loop {
             let mut selection = Selection {
                 len_max: limit,
@@ -150,7 +153,8 @@ impl Store {
         first: Revision,
         leaves_max: usize,
     ) -> usize {
-        let (since, mut leaves) = (Revision(first.0 - 1), 0);
+        let since = Revision(first.0 - 1);
+        let mut leaves = 0;
         for range in keys {
             if leaves < leaves_max {
                 leaves += self

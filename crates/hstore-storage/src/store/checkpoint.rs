@@ -84,8 +84,10 @@ pub(super) fn read_manifest(
 pub(super) fn open_segments(
     setup: &StoreConfig,
 ) -> Result<(Arc<SegmentFiles>, Option<LogId>), SnapshotError> {
-    let (disk, dir) = (setup.disk.clone(), &setup.snapshots);
-    let (mut listed, mut newest) = (BTreeSet::new(), None);
+    let disk = setup.disk.clone();
+    let dir = &setup.snapshots;
+    let mut listed = BTreeSet::new();
+    let mut newest = None;
     for name in snapshot::snapshots(&*disk, dir)? {
         let read = SnapshotReader::open(&*disk, &dir.join(name)).and_then(|reader| {
             if reader.is_manifest() {

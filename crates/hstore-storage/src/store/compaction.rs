@@ -128,7 +128,8 @@ impl Store {
 
     /// Returns whether a [checkpoint](Store::checkpoint) would let compaction remove files.
     pub fn needs_checkpoint(&self) -> bool {
-        let (listed, shared) = (self.segments.listed(), self.read());
+        let listed = self.segments.listed();
+        let shared = self.read();
         listed
             .iter()
             .any(|it| shared.directory.segment(*it).is_none())
@@ -137,7 +138,8 @@ impl Store {
     /// Returns the segment files that are not part of the store. A manifest, a stream or a rewrite
     /// still holds them.
     pub fn detached_segments(&self) -> BTreeSet<u32> {
-        let (mut numbers, shared) = (self.segments.numbers(), self.read());
+        let mut numbers = self.segments.numbers();
+        let shared = self.read();
         numbers.retain(|number| shared.directory.segment(*number).is_none());
         numbers
     }
@@ -212,10 +214,12 @@ impl Store {
         if !is_sweeping {
             self.start_pass(compactor);
         }
-        let (segment_bytes, is_behind) = (self.segments.segment_bytes, self.is_compaction_behind());
+        let segment_bytes = self.segments.segment_bytes;
+        let is_behind = self.is_compaction_behind();
         let shared = self.read();
         let planner = plan::Planner::new(&shared.directory, segment_bytes, self.has_grown(&shared));
-        let (swept, is_flushed) = (shared.swept, shared.flushed_compacted >= shared.swept);
+        let swept = shared.swept;
+        let is_flushed = shared.flushed_compacted >= shared.swept;
         drop(shared);
         let plan = match &mut compactor.pass {
             Some(_) if is_sweeping => Plan::Done,

@@ -171,7 +171,8 @@ impl Store {
     ) -> Result<(), StoreFault> {
         let shared = self.read();
         let (buffered, _) = shared.write_buffer.copy(MIN_POSITION, until, usize::MAX);
-        let (last, mut counts) = (shared.directory.last(), shared.directory.in_engine.counts());
+        let last = shared.directory.last();
+        let mut counts = shared.directory.in_engine.counts();
         drop(shared);
         let threshold = self.setup.limits.block_bytes / TAIL_DIVISOR;
         let mut step = FlushStep {

@@ -53,7 +53,8 @@ impl Store {
             edit(&mut capture.machine);
             let tail: Vec<_> = self.read().directory.engine_blocks().collect();
             let tail: Result<Vec<_>, _> = tail.into_iter().map(|it| self.load_block(it)).collect();
-            let (entries, engine) = (self.read().directory.segments(), capture.engine);
+            let entries = self.read().directory.segments();
+            let engine = capture.engine;
             Ok((self.describe(capture), entries, tail?, engine))
         })?;
         let mut checkpoint = checkpoint?;
@@ -96,7 +97,8 @@ impl Store {
             entries = read()?.directory.segments();
             entries.retain(|older| older.first < entry.first);
         }
-        let (mut packer, mut packed) = (self.packer(), Vec::new());
+        let mut packer = self.packer();
+        let mut packed = Vec::new();
         for raw in tail {
             let block = fetch::decode(&raw)?;
             packed.extend(packer.repack(raw.bytes, &block, &select(&block, None)?));

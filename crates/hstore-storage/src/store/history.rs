@@ -336,7 +336,8 @@ impl Store {
                 for entry in block.entries() {
                     let position = entry.meta.position();
                     if position > cursor && position <= until {
-                        let (key, value) = (block.key(entry), block.value(entry));
+                        let key = block.key(entry);
+                        let value = block.value(entry);
                         let meta = entry.meta;
                         if builder.admit(key, &meta, value.len()) {
                             let (key, value) = slab.alloc(key, value);

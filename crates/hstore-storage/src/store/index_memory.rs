@@ -34,10 +34,8 @@ impl Store {
     /// Measures the index in constant time.
     pub fn index_usage(&self) -> IndexUsage {
         let shared = self.read();
-        let (index, blocks) = (
-            shared.index.footprint(),
-            shared.directory.total.blocks as usize,
-        );
+        let index = shared.index.footprint();
+        let blocks = shared.directory.total.blocks as usize;
         let other = blocks * size_of::<BlockInfo>() + shared.lease_count as usize * LEASE_BYTES;
         IndexUsage {
             bytes: index.bytes + other,

@@ -124,7 +124,8 @@ impl InitialSegments {
     /// and its loss costs only time.
     pub fn write_offer(mut self) -> Result<(), StoreFault> {
         self.seal()?;
-        let (path, list) = (self.dir.join(OFFER), encode_segments(self.sealed.iter()));
+        let path = self.dir.join(OFFER);
+        let list = encode_segments(self.sealed.iter());
         let written = self
             .disk
             .open(&path, OpenMode::CreateNew)

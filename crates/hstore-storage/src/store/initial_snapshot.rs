@@ -53,10 +53,8 @@ impl Summary {
     /// Like [`inspect`]. `progress` receives the bytes of each block.
     pub fn read(reader: SnapshotReader, progress: &dyn Fn(u64)) -> Result<Summary, StoreError> {
         let header = reader.header().clone();
-        let (mut parts, mut builder) = (
-            PartReader::new(reader),
-            CatalogBuilder::new(header.compacted, usize::MAX),
-        );
+        let mut parts = PartReader::new(reader);
+        let mut builder = CatalogBuilder::new(header.compacted, usize::MAX);
         let state = read_state(&mut parts)?;
         while let Some(bytes) = parts.next_block()? {
             progress(bytes.len() as u64);

@@ -67,7 +67,8 @@ impl UnpackedSnapshot {
         segments: &Arc<SegmentFiles>,
         progress: &dyn Fn(u64),
     ) -> Result<UnpackedSnapshot, StoreFault> {
-        let (mut parts, mut unpacker) = (PartReader::new(reader), Unpacker::new(segments));
+        let mut parts = PartReader::new(reader);
+        let mut unpacker = Unpacker::new(segments);
         while let Some(part) = parts.next()? {
             if let Part::Block(bytes) = &part {
                 progress(bytes.len() as u64);
@@ -251,7 +252,8 @@ impl Store {
     }
 
     fn replace_contents(&self, snapshot: UnpackedSnapshot) -> Result<SnapshotHeader, StoreFault> {
-        let (mut compactor, mut writer) = (self.lock_compactor(), self.lock_writer());
+        let mut compactor = self.lock_compactor();
+        let mut writer = self.lock_writer();
         let header = snapshot.header().clone();
         let gate = self.free_large_index();
         let loaded = open::build_engine(&self.setup, Some(snapshot), true);

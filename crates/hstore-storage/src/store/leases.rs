@@ -87,7 +87,8 @@ impl Store {
             if let Err(refusal) = self.check_lease(machine.auth(), principal, Access::Read, lease) {
                 return Some(Err(refusal));
             }
-            let (before, _machine) = (version(), blocks_apply.then_some(machine));
+            let before = version();
+            let _machine = blocks_apply.then_some(machine);
             let keys = self.list_keys(lease, budget)?;
             if version() == before {
                 return Some(Ok(Some((state, keys))));
@@ -100,7 +101,8 @@ impl Store {
         let count = self.read().index.count_attached(lease, &[]) as usize;
         budget.clear();
         budget.take(count * ELEMENT_BYTES).then_some(())?;
-        let (mut keys, mut from) = (Vec::with_capacity(count), Vec::new());
+        let mut keys = Vec::with_capacity(count);
+        let mut from = Vec::new();
         loop {
             let page = self.attached_from(lease, &from, PAGE_KEYS);
             let Some(last) = page.last() else {

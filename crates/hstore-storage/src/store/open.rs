@@ -366,10 +366,8 @@ pub(super) fn build_engine(
     let compacted = snapshot
         .as_ref()
         .map_or(Revision(0), |it| it.state.machine.compacted());
-    let (mut builder, mut batch) = (
-        CatalogBuilder::new(compacted, setup.limits.spare_bytes()),
-        WriteBatch::default(),
-    );
+    let mut builder = CatalogBuilder::new(compacted, setup.limits.spare_bytes());
+    let mut batch = WriteBatch::default();
     let mut state = AppliedState::default();
     if let Some(snapshot) = snapshot {
         let checkpoint = snapshot.checkpoint;
@@ -382,8 +380,10 @@ pub(super) fn build_engine(
             builder.add_segment(segment)?;
         }
         state = snapshot.state;
-        let (machine, chunks) = (&state.machine, state.machine.state_chunks());
-        let (encoded, revision) = (machine.encode_state_without_chunks(), machine.revision());
+        let machine = &state.machine;
+        let chunks = state.machine.state_chunks();
+        let encoded = machine.encode_state_without_chunks();
+        let revision = machine.revision();
         let encoded = encode_state(state.applied, &state.membership, encoded, revision, &chunks);
         batch.put(STATE_KEY.into(), encoded);
         StoredChunks::default().replace(&chunks, &mut batch);

@@ -87,7 +87,8 @@ impl Store {
     /// Reads a page at revision `at`. Returns `None` if one of its records has been removed.
     fn page_at(&self, request: &PageRequest, at: Revision) -> Result<Option<Page>, StoreFault> {
         let mut metas: Vec<(Bytes, Meta)> = Vec::new();
-        let (mut more, mut key_bytes) = (false, 0);
+        let mut more = false;
+        let mut key_bytes = 0;
         self.scan_metas(&request.keys, at, &mut |key, meta| {
             more = metas.len() >= request.keys_max.max(1) || key_bytes > request.bytes_max;
             if more {

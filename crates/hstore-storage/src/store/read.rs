@@ -213,7 +213,8 @@ impl Store {
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Option<Outcome>, StoreFault> {
         let _index = self.hold_index()?;
-        let (mut view, mut restarts) = (ReadView::new(self, IoMode::Blocking, budget), 0);
+        let mut view = ReadView::new(self, IoMode::Blocking, budget);
+        let mut restarts = 0;
         loop {
             budget.clear();
             let guard = (restarts >= RESTARTS_MAX).then(|| CompactionGuard::new(self));

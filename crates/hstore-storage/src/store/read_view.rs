@@ -104,7 +104,8 @@ impl<'s> ReadView<'s> {
         let scan = positions.min().filter(|_| access == Access::Scan);
         let is_repeated = scan.is_some_and(|it| cache.is_scan_repeated(it));
         let positions: Vec<Position> = missing.iter().map(|(position, _)| *position).collect();
-        let (mut reader, mut bytes) = (ValueReader::new(self.store, &positions, access), 0);
+        let mut reader = ValueReader::new(self.store, &positions, access);
+        let mut bytes = 0;
         for (position, index) in missing {
             let value = reader.next_uncached().map_err(ReadFault::Store)?;
             let mut value = value.ok_or(ReadFault::Removed)?;

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn hashes_are_kept_from_the_hold_on_within_bounds() {
-        let (min, max) = (LEN_MIN as u64, LEN_MAX as u64);
+        let min = LEN_MIN as u64;
+        let max = LEN_MAX as u64;
         for (hold, last, first) in [
             (None, min + 9, 10),
             (Some(7), min + 9, 7),

@@ -79,7 +79,8 @@ impl RecordSorter {
         if self.packed.capacity() < start + self.batch.len() {
             self.packed.reserve_exact(start / 8 + self.batch.len());
         }
-        let (records, mut key_bytes) = (self.items.len(), 0);
+        let records = self.items.len();
+        let mut key_bytes = 0;
         let mut previous: &[u8] = &[];
         for item in self.items.drain(..) {
             let (key, meta) = item.record(&self.batch);
@@ -95,7 +96,8 @@ impl RecordSorter {
     /// Replaces all runs with one, which stores each key once, as the index does. Otherwise a node
     /// with many revisions of long keys would need far more memory to start than to run.
     fn merge_runs(&mut self) {
-        let (mut merged, mut previous) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut previous = Vec::new();
         let runs = self.runs.drain(..).map(|range| &self.packed[range]);
         merge::merge(runs, |key, meta| {
             run::put_key(&mut merged, &previous, key);

@@ -62,7 +62,8 @@ pub fn salvage_records_after(
     revision: Revision,
     visit: &mut dyn FnMut(Record) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let (segments, mut blocks) = (SegmentFiles::open_unlisted(disk, snapshots), Vec::new());
+    let segments = SegmentFiles::open_unlisted(disk, snapshots);
+    let mut blocks = Vec::new();
     let mut last = Position {
         revision,
         sub: u32::MAX,
@@ -109,7 +110,9 @@ impl Output {
         };
         let mut outlined = Vec::new();
         let blocks = outline.visit(|key, meta| {
-            let (key, value, meta) = (Bytes::copy_from_slice(key), Bytes::new(), *meta);
+            let key = Bytes::copy_from_slice(key);
+            let value = Bytes::new();
+            let meta = *meta;
             outlined.push(Record { key, value, meta });
         })?;
         let mut rest = &outlined[..];

@@ -41,7 +41,8 @@ impl Store {
 
     /// Returns the number of live keys of `keys` at revision `at`.
     pub(super) fn count_keys(&self, keys: &KeyRange, at: Revision) -> u64 {
-        let (mut count, mut from) = (0, None);
+        let mut count = 0;
+        let mut from = None;
         loop {
             let chunk = self
                 .read()

@@ -68,7 +68,8 @@ impl SnapshotStream {
         &mut self,
         select: impl Fn(&Block) -> Result<Vec<bool>, StoreFault>,
     ) -> Result<(), StoreFault> {
-        let (mut blocks, mut packer) = (self.checkpoint.segments[0].blocks(), packer());
+        let mut blocks = self.checkpoint.segments[0].blocks();
+        let mut packer = packer();
         let filter = self.filters[0].insert(Filter::default());
         while let Some(bytes) = blocks.next()? {
             let block = blocks.decode(&bytes)?;
@@ -95,7 +96,8 @@ impl SnapshotStream {
         let len = segments
             .chain(tail)
             .fold(pass.encoder.finished_len(), u64::saturating_add);
-        let (state, name) = (Mutex::new((self, pass)), path.to_owned());
+        let state = Mutex::new((self, pass));
+        let name = path.to_owned();
         let read = move |offset, len, is_last_pass| {
             let (stream, pass) = &mut *state.lock().expect(NOT_POISONED);
             if offset < pass.start {

@@ -95,7 +95,8 @@ impl Store {
 
     /// Returns the stamp of each change, which is empty unless the history has that change.
     pub fn stamps(&self, changes: &[(Bytes, Revision)]) -> Result<Vec<Stamp>, StoreFault> {
-        let (_index, mut reader) = (self.hold_index()?, StampReader::new(self));
+        let _index = self.hold_index()?;
+        let mut reader = StampReader::new(self);
         let read = |(key, revision): &(Bytes, Revision)| {
             let stamp = self
                 .position_of(key, *revision)
@@ -112,7 +113,8 @@ impl Store {
     /// Like [`Store::stamps`] for one change, but returns `None` instead of waiting for the disk.
     pub fn try_stamp(&self, key: &[u8], revision: Revision) -> Option<Stamp> {
         let _index = self.try_hold_index()?;
-        let (position, shared) = (self.position_of(key, revision)?, self.read());
+        let position = self.position_of(key, revision)?;
+        let shared = self.read();
         if position > shared.write_buffer.floor() {
             return shared.write_buffer.stamp_from(position).cloned();
         }
@@ -131,7 +133,8 @@ impl Store {
     }
 
     fn position_of(&self, key: &[u8], revision: Revision) -> Option<Position> {
-        let (shared, before) = (self.read(), Revision(revision.0.saturating_add(1)));
+        let shared = self.read();
+        let before = Revision(revision.0.saturating_add(1));
         let meta = shared
             .index
             .history(key, shared.compacted, shared.revision, before, 1)
@@ -179,7 +182,8 @@ impl Store {
                     [first.max(oldest), last].map(Revision),
                 ))
             } else {
-                let (revision, time_ms) = (Revision(last), time_of(last)?);
+                let revision = Revision(last);
+                let time_ms = time_of(last)?;
                 let written = self.revision_gaps().last_write(revision);
                 let lost_ms = time_ms + 1..restore_time_ms(revision).unwrap_or(0);
                 if written != revision && lost_ms.contains(&query.time_ms) {
@@ -221,12 +225,14 @@ impl Store {
         &self,
         mut search: impl FnMut(RangeInclusive<i64>, &mut TimeReader<'_>) -> Result<T, StoreFault>,
     ) -> Result<Option<T>, StoreFault> {
-        let (_index, mut reader) = (self.hold_index()?, StampReader::new(self));
+        let _index = self.hold_index()?;
+        let mut reader = StampReader::new(self);
         let Some(clock) = self.stamp_clock().filter(|it| it.since_ms > 0) else {
             return Ok(None);
         };
         loop {
-            let (bounds, mut lowest) = (self.bounds(), i64::MAX);
+            let bounds = self.bounds();
+            let mut lowest = i64::MAX;
             let oldest = bounds.compacted.0.max(clock.since_revision);
             let gaps = self.revision_gaps();
             let mut time_of = |revision: i64| {
@@ -237,7 +243,8 @@ impl Store {
                     return Ok(clock.since_ms);
                 }
                 lowest = lowest.min(revision);
-                let (revision, sub) = (Revision(revision), 0);
+                let revision = Revision(revision);
+                let sub = 0;
                 Ok(match reader.read(Position { revision, sub })?.time_ms {
                     // A restore has skipped to this revision, and nothing has been written since.
                     0 => clock.now_ms,

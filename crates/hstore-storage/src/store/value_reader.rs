@@ -183,7 +183,8 @@ impl<'r> ValueReader<'r> {
 
     /// Asks the disk for the values or blocks of the next positions, without waiting.
     fn prefetch(&mut self) {
-        let (mut extents, mut bytes) = (Vec::<Extent>::new(), 0);
+        let mut extents = Vec::<Extent>::new();
+        let mut bytes = 0;
         self.prefetched = self.next;
         for position in self.positions[self.next..].iter().take(PREFETCH_LEN_MAX) {
             if bytes >= PREFETCH_BYTES_MAX {

@@ -68,7 +68,8 @@ impl CapturedState {
 
     /// Encodes the state for the engine, which stores the chunks separately.
     pub(super) fn encode_without_chunks(&self) -> Bytes {
-        let (machine, chunks) = (self.machine.encode(Vec::new()), &self.chunks);
+        let machine = self.machine.encode(Vec::new());
+        let chunks = &self.chunks;
         encode_state(
             self.applied,
             &self.membership,

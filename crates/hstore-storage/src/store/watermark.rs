@@ -37,7 +37,8 @@ impl Store {
 
     /// Durably raises the watermark to `index`.
     pub fn raise_watermark(setup: &StoreConfig, index: LogIndex) -> io::Result<()> {
-        let (disk, path) = (&*setup.disk, setup.snapshots.join(FILE));
+        let disk = &*setup.disk;
+        let path = setup.snapshots.join(FILE);
         let current = Store::watermark(setup);
         if current >= Some(index) {
             return Ok(());

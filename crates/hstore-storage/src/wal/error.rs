@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn exceeded_quota_counts_as_full_disk() {
-        let (path, kind) = (Path::new("/file"), io::ErrorKind::QuotaExceeded);
+        let path = Path::new("/file");
+        let kind = io::ErrorKind::QuotaExceeded;
         assert!(WalError::io("write", path, kind.into()).is_disk_full());
         assert!(SnapshotError::io("write", path, kind.into()).is_disk_full());
     }

@@ -225,7 +225,8 @@ mod tests {
             let mut buffer = Vec::new();
             encode(&mut buffer, &header(kind, has_id.then(id)), payload);
             let (flag, id) = if has_id { ("01", ID) } else { ("00", NO_ID) };
-            let (body, padded) = (hex(payload), 2 * payload.len().next_multiple_of(8));
+            let body = hex(payload);
+            let padded = 2 * payload.len().next_multiple_of(8);
             let golden = format!("{start}{COMMON}{code:02x}{flag}0000{id}{body:0<padded$}");
             assert_eq!(hex(&buffer), golden.replace(' ', ""), "{kind:?}");
         }

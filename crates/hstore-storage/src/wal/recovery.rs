@@ -409,7 +409,8 @@ impl Wal {
             self.push(RecordKind::Close, None, &[])?;
             return self.sync();
         }
-        let (full, path) = (self.active.file.clone(), self.active.path.clone());
+        let full = self.active.file.clone();
+        let path = self.active.path.clone();
         let end = self.active.written;
         self.roll(0)?;
         // Drop the few unusable bytes after the last record.

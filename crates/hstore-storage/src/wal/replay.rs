@@ -38,7 +38,8 @@ impl Replay {
                     (last.index.0.checked_add(1)? == id.index.0).then_some(())?;
                 }
                 let bytes = record_bytes(record.payload.len() as u32);
-                let (segment, offset) = (header.segment.sequence(), header.offset);
+                let segment = header.segment.sequence();
+                let offset = header.offset;
                 let location = Location {
                     segment,
                     offset,

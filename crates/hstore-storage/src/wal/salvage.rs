@@ -97,7 +97,8 @@ impl Salvage {
 
     /// Returns the index from which the log is intact up to its end.
     pub fn intact_from(&self) -> LogIndex {
-        let (run, end) = (indexes(&self.run), next_index(self.state.last));
+        let run = indexes(&self.run);
+        let end = next_index(self.state.last);
         if run.end == end { run.start } else { end }
     }
 
@@ -135,7 +136,8 @@ impl Salvage {
         let Some(extra_bytes) = bytes.filter(|bytes| *bytes < u32::MAX / 2) else {
             return Ok(false);
         };
-        let (sequence, staging) = (self.sequence + 1, self.dir.join(STAGING_DIR));
+        let sequence = self.sequence + 1;
+        let staging = self.dir.join(STAGING_DIR);
         let failed = |error| WalError::io("rewrite", &self.dir, error);
         if disk.exists(&staging).map_err(failed)? {
             disk.remove_dir_all(&staging).map_err(failed)?;

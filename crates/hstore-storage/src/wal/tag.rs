@@ -62,11 +62,9 @@ mod tests {
 
     #[test]
     fn accepts_either_copy_or_any_salt_if_both_are_corrupt() {
-        let (genuine, forged, other) = (
-            SegmentTag::new(7, 5),
-            SegmentTag::new(7, 6),
-            SegmentTag::new(3, 5),
-        );
+        let genuine = SegmentTag::new(7, 5);
+        let forged = SegmentTag::new(7, 6);
+        let other = SegmentTag::new(3, 5);
         let torn = SegmentTag(0x0123_4567_89ab_cdef);
         // (preamble tag, head record tag, accepts genuine, accepts forged)
         let table = [

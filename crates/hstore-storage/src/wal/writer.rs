@@ -562,7 +562,8 @@ mod tests {
     #[allow(clippy::disallowed_methods, reason = "only real files have links")]
     fn purged_segment_with_another_link_is_not_recycled_or_truncated() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, link) = (root.path().join("wal"), root.path().join("link"));
+        let dir = root.path().join("wal");
+        let link = root.path().join("link");
         let options = WalOptions {
             segment_bytes: 2 << 20,
             ..WalOptions::default()

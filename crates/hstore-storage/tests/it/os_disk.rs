@@ -136,7 +136,8 @@ fn directory_creation_error_includes_path() {
 #[test]
 fn uncached_reads_accept_any_range() {
     on_both_disks(|disk, root| {
-        let (path, data) = (root.join("a"), b"1234567".repeat(1500));
+        let path = root.join("a");
+        let data = b"1234567".repeat(1500);
         assert_eq!(error_kind(disk.open_uncached(&path)), NotFound);
         let file = disk.open(&path, OpenMode::Create).unwrap();
         file.write_at(0, &data).unwrap();

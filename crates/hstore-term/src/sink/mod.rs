@@ -171,7 +171,8 @@ impl Writer {
     /// Waits for a line, or for the time to retry a notice. Also returns the count of dropped lines,
     /// all of which are older than that line.
     fn next(&self) -> (Option<Box<[u8]>>, u64) {
-        let (queue, has_lines) = (lock(&self.sink.queue), &self.sink.has_lines);
+        let queue = lock(&self.sink.queue);
+        let has_lines = &self.sink.has_lines;
         let mut queue = if queue.dropped > self.reported {
             let waited = has_lines.wait_timeout_while(queue, NOTICE_INTERVAL, |it| it.is_empty());
             waited.unwrap_or_else(PoisonError::into_inner).0

@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn memory_is_bounded_for_lines_of_any_size() {
         for (line_bytes, count) in [(0, 50_000), (1000, 2000), (2 * QUEUE_BYTES_MAX, 10)] {
-            let (mut queue, line) = (Queue::default(), vec![b'x'; line_bytes]);
+            let mut queue = Queue::default();
+            let line = vec![b'x'; line_bytes];
             for _ in 0..count {
                 queue.push(&line);
             }

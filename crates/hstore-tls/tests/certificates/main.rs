@@ -34,7 +34,8 @@ fn files(own: &Chain, trusted: &Chain) -> PortFiles {
 
 /// To cover both versions, a client port uses TLS 1.2 and a peer port TLS 1.3.
 fn node(port: Port, files: PortFiles) -> Outcome<Security> {
-    let (mut protocol, mut supplied) = (Protocol::default(), Supplied::default());
+    let mut protocol = Protocol::default();
+    let mut supplied = Supplied::default();
     if port == Port::Peer {
         supplied.peer = Some(files);
     } else {
@@ -96,7 +97,8 @@ fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
 async fn chains_get_the_listed_verdicts_on_both_ports_and_in_both_directions() {
     let pki = Pki::new();
     let plain = pki.chain("ca > leaf");
-    let (mut verdicts, mut failures) = (("", ""), Vec::new());
+    let mut verdicts = ("", "");
+    let mut failures = Vec::new();
     let lines = include_str!("chains.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if line.starts_with('[') {
@@ -125,7 +127,8 @@ async fn certificate_is_useless_with_another_key() {
     let pki = Pki::new();
     let server = pki.chain("ca > leaf");
     for kind in ["ca > leaf v1", "ca > leaf no-public", "ca > leaf P-521"] {
-        let (own, other) = (pki.chain(kind), pki.chain(&format!("{kind} /CN=other")));
+        let own = pki.chain(kind);
+        let other = pki.chain(&format!("{kind} /CN=other"));
         let key = pem::private_key(&fs::read(&own.key).unwrap()).unwrap();
         let mismatch = certified_key(certificates(&other.certificates), &key);
         assert!(
@@ -173,7 +176,8 @@ async fn version_1_list_revokes_a_version_1_certificate() {
     );
     pki.openssl(&format!("{command} -revoke {}.crt", revoked.name));
     pki.openssl(&format!("{command} -gencrl -crldays 1 -out list.pem"));
-    let (port, mut files) = (Port::Client, files(&server, &ca));
+    let port = Port::Client;
+    let mut files = files(&server, &ca);
     files.crl = Some(pki.path("list", "pem"));
     let node = node(port, files).unwrap();
     let access = async |own| handshake(&dialer(port, own, &ca)?, &node, port).await;

@@ -39,7 +39,8 @@ impl Pki {
 
     /// Creates a chain of `chains.txt`. Chains that start alike share those certificates.
     pub(crate) fn chain(&self, description: &str) -> Chain {
-        let (mut hasher, mut pem) = (DefaultHasher::new(), String::new());
+        let mut hasher = DefaultHasher::new();
+        let mut pem = String::new();
         let mut names: Vec<String> = Vec::new();
         for options in description.split(" > ") {
             options.hash(&mut hasher);
@@ -62,8 +63,10 @@ impl Pki {
 
     fn issue(&self, name: &str, issuer: &str, options: &str) {
         let curve = |curve| format!("-newkey ec -pkeyopt ec_paramgen_curve:{curve}");
-        let (mut key, mut subject) = (curve("P-256"), format!("/CN={name}"));
-        let (mut flags, mut edits) = (Vec::new(), Vec::new());
+        let mut key = curve("P-256");
+        let mut subject = format!("/CN={name}");
+        let mut flags = Vec::new();
+        let mut edits = Vec::new();
         // A later line replaces an earlier one for the same extension.
         let mut config = vec!["[req]\ndistinguished_name=req\nx509_extensions=x\n[x]"];
         for option in options.split(' ') {
@@ -145,7 +148,8 @@ impl Pki {
 }
 
 fn fields(sequence: &[u8]) -> Vec<Vec<u8>> {
-    let (mut bytes, mut fields) = (Any::from_der(sequence).unwrap().1.data, Vec::new());
+    let mut bytes = Any::from_der(sequence).unwrap().1.data;
+    let mut fields = Vec::new();
     while let Ok((rest, _field)) = Any::from_der(bytes) {
         fields.push(bytes[..bytes.len() - rest.len()].to_vec());
         bytes = rest;

@@ -72,7 +72,8 @@ impl History {
     /// Checks that every list is fresh, and holds exactly the objects of its version.
     pub(super) fn check_lists(&self) -> Result<()> {
         for list in &self.lists {
-            let (prefix, version) = (&list.prefix, list.version);
+            let prefix = &list.prefix;
+            let version = list.version;
             ensure!(
                 version >= list.version_min,
                 "the list of `{prefix}` at version {version} is stale"
@@ -127,7 +128,8 @@ mod tests {
             history.events = events.iter().copied().cloned().collect();
             history.check_watch().is_ok()
         };
-        let (first, second) = (&object("a2", 4), &object("a3", 5));
+        let first = &object("a2", 4);
+        let second = &object("a3", 5);
         let mut changed = second.clone();
         changed.digest += 1;
         assert!(check(&[first, second]));

@@ -99,10 +99,13 @@ async fn measure_load(
     duration: Duration,
 ) -> Result<Vec<Figure>> {
     let requests_before = StoreRequests::read(&server.client).await?;
-    let (store_before, apiserver_before) = (cluster.cpu_seconds()?, server.process.cpu_seconds()?);
-    let (start, client_before) = (Instant::now(), process::own_cpu_seconds()?);
+    let store_before = cluster.cpu_seconds()?;
+    let apiserver_before = server.process.cpu_seconds()?;
+    let start = Instant::now();
+    let client_before = process::own_cpu_seconds()?;
     // The highest values of any node.
-    let (mut resident, mut anonymous) = (0, 0);
+    let mut resident = 0;
+    let mut anonymous = 0;
     let mut sample = || {
         let nodes = cluster.sample(|node| process::memory(node.id(), "RssAnon:"))?;
         anonymous = nodes.fold(anonymous, u64::max);
@@ -115,7 +118,8 @@ async fn measure_load(
     let client_cpu = process::own_cpu_seconds()? - client_before;
     let store_cpu = cluster.cpu_seconds()? - store_before;
     let apiserver_cpu = server.process.cpu_seconds()? - apiserver_before;
-    let (elapsed, seconds) = (start.elapsed().as_secs_f64(), duration.as_secs_f64());
+    let elapsed = start.elapsed().as_secs_f64();
+    let seconds = duration.as_secs_f64();
     ensure!(
         elapsed < seconds + 2.0,
         "the load took {elapsed:.0} s instead of {seconds} s; run it on an idle machine"

@@ -57,7 +57,8 @@ fn pod_name(number: u64) -> String {
 
 /// Creates a pod of a Deployment, with an application container and a sidecar.
 pub(super) fn create_pod(number: u64) -> Write {
-    let (name, mut ids) = (pod_name(number), Ids::new(0, number));
+    let name = pod_name(number);
+    let mut ids = Ids::new(0, number);
     let mut container = |name: &str, port: u16| {
         let probe = json!({"httpGet": {"path": "/healthz", "port": port}, "periodSeconds": 10});
         json!({
@@ -109,7 +110,8 @@ pub(super) fn create_pod(number: u64) -> Write {
 
 /// Reports that the containers of a pod have restarted. `sequence` makes the status unique.
 pub(super) fn patch_pod_status(number: u64, sequence: u64) -> Write {
-    let (name, mut ids) = (pod_name(number), Ids::new(1, sequence));
+    let name = pod_name(number);
+    let mut ids = Ids::new(1, sequence);
     let time = format!("{}Z", time(sequence));
     let conditions = ["PodScheduled", "Initialized", "ContainersReady", "Ready"]
         .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": time}));
@@ -172,8 +174,10 @@ pub(super) fn write_lease(node: u64, version: Option<u64>, sequence: u64) -> Wri
 
 /// Creates an event about a pod. The API server attaches events to leases of the store.
 pub(super) fn create_event(number: u64) -> Write {
-    let (pod, mut ids) = (pod_name(number), Ids::new(3, number));
-    let (name, namespace) = (format!("{pod}.{}", ids.hex(16)), namespace(number));
+    let pod = pod_name(number);
+    let mut ids = Ids::new(3, number);
+    let name = format!("{pod}.{}", ids.hex(16));
+    let namespace = namespace(number);
     let time = format!("{}Z", time(number));
     let body = json!({
         "metadata": {"name": name},
@@ -197,7 +201,9 @@ pub(super) fn create_event(number: u64) -> Write {
 
 /// Formats a time of a fixed day, without a zone.
 fn time(seconds: u64) -> String {
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("2025-01-01T{hour:02}:{minute:02}:{second:02}")
 }
 

@@ -41,7 +41,8 @@ pub(super) async fn grant_leases(
                 put.lease = id(number);
                 (number, put.encode_to_vec())
             };
-            let (grants, puts) = (batch.iter().map(grant), batch.iter().map(put));
+            let grants = batch.iter().map(grant);
+            let puts = batch.iter().map(put);
             let ignore = |_, _, _| Ok(());
             connection
                 .call_each(GRANT, batch.len(), grants, ignore)

@@ -27,7 +27,8 @@ pub(super) struct LightClient {
 
 impl LightClient {
     pub(super) fn start(address: &str) -> LightClient {
-        let (url, (stop, stopped)) = (format!("http://{address}"), oneshot::channel());
+        let url = format!("http://{address}");
+        let (stop, stopped) = oneshot::channel();
         let thread = on_own_thread(run(url, stopped));
         LightClient { stop, thread }
     }
@@ -41,10 +42,12 @@ impl LightClient {
 
 async fn run(url: String, mut stopped: oneshot::Receiver<()>) -> Result<Latencies> {
     let kv = KvClient::new(Endpoint::new(url)?.connect_lazy());
-    let (mut ticks, mut requests) = (interval(INTERVAL), JoinSet::new());
+    let mut ticks = interval(INTERVAL);
+    let mut requests = JoinSet::new();
     while requests.is_empty() || stopped.try_recv() == Err(TryRecvError::Empty) {
         ticks.tick().await;
-        let (mut kv, start) = (kv.clone(), Instant::now());
+        let mut kv = kv.clone();
+        let start = Instant::now();
         let is_put = requests.len().is_multiple_of(2);
         let request = timeout(REQUEST_TIMEOUT, async move {
             if is_put {
@@ -55,7 +58,8 @@ async fn run(url: String, mut stopped: oneshot::Receiver<()>) -> Result<Latencie
         });
         requests.spawn(async move { (request.await == Ok(true), start.elapsed()) });
     }
-    let (mut latency, mut failures) = (histogram(), 0);
+    let mut latency = histogram();
+    let mut failures = 0;
     for (is_ok, time) in requests.join_all().await {
         latency.saturating_record(time.as_micros() as u64);
         failures += u64::from(!is_ok);

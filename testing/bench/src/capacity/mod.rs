@@ -62,7 +62,8 @@ fn size() -> clap::builder::RangedU64ValueParser {
 }
 
 pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
-    let (mut table, mut has_failed) = (LiveTable::new(LABELS), false);
+    let mut table = LiveTable::new(LABELS);
+    let mut has_failed = false;
     for &size in &options.sizes {
         for &system in &runner.systems {
             let is_complete = measure_size(runner, options, system, size, &mut table).await?;
@@ -84,10 +85,8 @@ pub(crate) async fn measure_idle(runner: &Runner, options: &IdleOptions) -> Resu
                     .written_bytes()?
                     .context("the device has no write statistics")
             };
-            let (address, expiry) = (
-                &cluster.addresses[0],
-                Instant::now() + Duration::from_hours(1),
-            );
+            let address = &cluster.addresses[0];
+            let expiry = Instant::now() + Duration::from_hours(1);
             grant_leases(address, leases, expiry, &AtomicU64::new(0)).await?;
             sleep(SETTLE_TIME).await;
             let before = written()?;
@@ -121,7 +120,8 @@ async fn measure_size(
         is_complete: true,
     };
     let mut watchers = Watchers::default();
-    let (address, counts) = (&cluster.addresses[0], Arc::clone(&watchers.counts));
+    let address = &cluster.addresses[0];
+    let counts = Arc::clone(&watchers.counts);
 
     let create = async {
         start_watches(&mut watchers, address, size).await?;
@@ -131,7 +131,8 @@ async fn measure_size(
     };
     run.phase("Create watches", &counts.created, create).await?;
 
-    let (expiry, granted) = (Instant::now() + limit + EXPIRY_MARGIN, AtomicU64::new(0));
+    let expiry = Instant::now() + limit + EXPIRY_MARGIN;
+    let granted = AtomicU64::new(0);
     let grant = async {
         grant_leases(address, size, expiry, &granted).await?;
         watchers.wait_for(&counts.puts, size, POLL_INTERVAL).await
@@ -195,7 +196,8 @@ impl Run<'_> {
         let light = LightClient::start(&self.cluster.addresses[0]);
         let start = Instant::now();
         let result = timeout(self.limit, work).await.context("out of time");
-        let (seconds, done) = (start.elapsed().as_secs_f64(), done.load(Relaxed));
+        let seconds = start.elapsed().as_secs_f64();
+        let done = done.load(Relaxed);
         let (latency, failures) = light.finish().await?;
         let result = result.and_then(|result| result);
         self.is_complete &= result.is_ok() && failures == 0;

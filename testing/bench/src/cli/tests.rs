@@ -36,7 +36,8 @@ fn partial_run_updates_no_document_and_prints_a_valid_command() {
 fn only_authenticated_runs_of_the_headline_benchmarks_are_published() {
     for name in "apiserver basic latency nodes reads sustained".split(' ') {
         let runner = |flag| parse_line(&format!("bench {name}{flag}")).unwrap().runner;
-        let (default, plaintext) = (runner(""), runner(" --plaintext"));
+        let default = runner("");
+        let plaintext = runner(" --plaintext");
         assert_eq!(default.security, Security::Authenticated);
         assert_eq!(default.section, Some((document::PATH, name)));
         assert_eq!(plaintext.security, Security::Plaintext);

@@ -179,7 +179,8 @@ impl Frame {
         let header = buffer.get(..FRAME_HEADER_BYTES)?;
         let length =
             usize::from(header[0]) << 16 | usize::from(header[1]) << 8 | usize::from(header[2]);
-        let (kind, flags) = (header[3], header[4]);
+        let kind = header[3];
+        let flags = header[4];
         let stream = u32::from_be_bytes([header[5] & 0x7f, header[6], header[7], header[8]]);
         if buffer.len() < FRAME_HEADER_BYTES + length {
             return None;

@@ -46,7 +46,8 @@ impl Incoming {
             kind::SETTINGS if frame.flags & flag::ACK == 0 => {
                 let mut settings = frame.payload;
                 while settings.remaining() >= 6 {
-                    let (setting, value) = (settings.get_u16(), settings.get_u32());
+                    let setting = settings.get_u16();
+                    let value = settings.get_u32();
                     if setting == INITIAL_WINDOW_SIZE {
                         outgoing.set_stream_window(value);
                     }

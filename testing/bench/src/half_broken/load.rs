@@ -55,9 +55,11 @@ pub(super) async fn run(
     rate: u32,
     duration: Duration,
 ) -> Served {
-    let (start, count) = (Instant::now(), duration.as_secs() as u32 * rate);
+    let start = Instant::now();
+    let count = duration.as_secs() as u32 * rate;
     let tasks = (0..count).map(|number| {
-        let (to, due) = (to.clone(), start + Duration::from_secs(1) * number / rate);
+        let to = to.clone();
+        let due = start + Duration::from_secs(1) * number / rate;
         tokio::spawn(async move {
             sleep_until(due).await;
             let is_served = request.send(&to, number.into(), due + TIMEOUT).await;

@@ -145,9 +145,11 @@ fn write_certificates(dir: &Path) -> Result<Tls> {
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
     fs::write(dir.join("ca.pem"), ca.pem())?;
     let issue = |name: &str, hosts: Vec<String>| -> Result<(String, String)> {
-        let (mut params, key) = (CertificateParams::new(hosts)?, KeyPair::generate()?);
+        let mut params = CertificateParams::new(hosts)?;
+        let key = KeyPair::generate()?;
         params.distinguished_name.push(DnType::CommonName, name);
-        let (certificate, key) = (params.signed_by(&key, &ca)?.pem(), key.serialize_pem());
+        let certificate = params.signed_by(&key, &ca)?.pem();
+        let key = key.serialize_pem();
         fs::write(dir.join(format!("{name}.pem")), &certificate)?;
         fs::write(dir.join(format!("{name}.key")), &key)?;
         Ok((certificate, key))

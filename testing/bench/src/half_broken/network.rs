@@ -133,7 +133,8 @@ impl Network {
             command.args(options.split(' '));
             command.arg(format!("--listen-address={ip}"));
             for host in 0..HOSTS {
-                let (name, address) = (host_name(host), peer_ip(host));
+                let name = host_name(host);
+                let address = peer_ip(host);
                 command.arg(format!("--host-record={name},{address}{more_addresses}"));
             }
             let mut server = Process::start(&mut command, &self.dir.join(format!("{ip}.log")))?;

@@ -82,7 +82,8 @@ pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String
 
 /// Returns a row for each kind of node.
 async fn compare(runner: &Runner, case: Case) -> Result<Vec<String>> {
-    let (mut hstore, mut etcd) = (Vec::new(), Vec::new());
+    let mut hstore = Vec::new();
+    let mut etcd = Vec::new();
     for &system in &runner.systems {
         let times = Box::pin(measure_cluster(runner, system, case))
             .await
@@ -137,10 +138,8 @@ async fn measure_cluster(
         dir.path(),
     )
     .await?;
-    let (links, all) = (
-        cluster.fleet.proxy.links(),
-        (0..=nodes as u32 + 1).collect::<Vec<_>>(),
-    );
+    let links = cluster.fleet.proxy.links();
+    let all = (0..=nodes as u32 + 1).collect::<Vec<_>>();
     links.clear_rules();
     links.set_latency(
         between(&all, &all),

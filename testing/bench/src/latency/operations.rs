@@ -27,7 +27,8 @@ const RATE: u32 = 700;
 
 /// Returns the lowest latency without clocks for each label. That of an event is a follower's.
 pub(super) fn limits(round_trip: u32, sync: u32) -> [u32; 8] {
-    let (read, write) = (round_trip, round_trip + sync);
+    let read = round_trip;
+    let write = round_trip + sync;
     [
         read,
         read,
@@ -83,7 +84,8 @@ impl Target<'_> {
 
     /// Repeats `step`, which returns its own latency.
     async fn repeat(&self, mut step: impl AsyncFnMut() -> Result<Duration>) -> Result<f64> {
-        let (end, mut times) = (Instant::now() + self.duration, Vec::new());
+        let end = Instant::now() + self.duration;
+        let mut times = Vec::new();
         while Instant::now() < end || times.len() < 3 {
             times.push(in_time(step()).await?.as_secs_f64() * 1000.0);
         }

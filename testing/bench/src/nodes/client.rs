@@ -188,7 +188,8 @@ impl Client {
         match job {
             Job::Write if self.resource == Resource::Event => {
                 let pod = self.rng.random_range(0..nodes * PODS_PER_NODE);
-                let (name, stamp) = (self.resource.key(pod), self.run.clock.stamp(due));
+                let name = self.resource.key(pod);
+                let stamp = self.run.clock.stamp(due);
                 let put = self.put(format!("{name}.{}{stamp:015x}", self.server), due);
                 self.call(TXN, &guarded_put(put, 0), due, Request::Create);
             }
@@ -295,7 +296,8 @@ impl Client {
         let response = WatchResponse::decode(message)?;
         let reason = &response.cancel_reason;
         ensure!(!response.canceled, "a watch was canceled: {reason}");
-        let (run, size) = (&self.run, self.resource.value_bytes());
+        let run = &self.run;
+        let size = self.resource.value_bytes();
         for event in &response.events {
             if let Some(due) = self.watcher.on_event(event, size, run.clock, run.start)? {
                 run.record(&mut self.latencies.deliveries, due);

@@ -54,7 +54,8 @@ fn parse_nodes(text: &str) -> Result<u64> {
 
 /// The runner's duration is the measured time of each run before its compaction.
 pub(crate) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
-    let (mut stores, mut runs) = (Vec::new(), LiveTable::new(report::RUN_LABELS));
+    let mut stores = Vec::new();
+    let mut runs = LiveTable::new(report::RUN_LABELS);
     for &system in &runner.systems {
         stores.push(Store {
             system,

@@ -38,7 +38,8 @@ pub(super) fn results(capacities: &[Capacity]) -> String {
     });
     let ratio = ratio(System::ALL.map(nodes));
     let counts = format!("{NODES_ROW} | {etcd} | {hstore} | {ratio}");
-    let (mut runs, mut notes) = (Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut notes = Vec::new();
     for capacity in capacities {
         let system = capacity.system;
         let outcomes = capacity.passed.iter().chain(&capacity.failed);
@@ -62,7 +63,8 @@ fn is_limited_by_generator(outcome: &Outcome) -> bool {
 
 /// Formats a run as a row under `RUN_LABELS`.
 pub(super) fn row(system: System, outcome: &Outcome) -> String {
-    let (nodes, latencies) = (outcome.nodes, &outcome.latencies);
+    let nodes = outcome.nodes;
+    let latencies = &outcome.latencies;
     let p99 = |histogram| cell(p99(histogram).map(|p99| p99.as_secs_f64() * 1000.0), 0);
     format!(
         "{system} | {nodes} | {:.0} | {} | {} | {} | {} | {} | {:.2} | {:.2} | {}",
@@ -99,7 +101,8 @@ mod tests {
                 generator_cores: 1.0,
             })
         };
-        let (passed, failed) = (outcome(true), outcome(false));
+        let passed = outcome(true);
+        let failed = outcome(false);
         Capacity {
             system,
             passed,

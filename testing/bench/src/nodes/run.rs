@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn second_of_compaction_weighs_one_second_of_its_interval() {
-        let (steady, clock) = (Duration::from_secs(7), Clock(Instant::now()));
+        let steady = Duration::from_secs(7);
+        let clock = Clock(Instant::now());
         let run = Run::new(100, steady, 1, clock);
         let weight = |second| run.weight(run.start + Duration::from_secs(second));
         let total: u64 = (0..(run.end - run.start).as_secs())

@@ -56,7 +56,8 @@ impl Simulation {
     /// second call completes the work.
     pub(super) async fn resize(&mut self, nodes: u64) -> Result<()> {
         for (&resource, revisions) in &mut self.revisions {
-            let (stored, wanted) = (revisions.len() as u64, nodes * resource.objects_per_node());
+            let stored = revisions.len() as u64;
+            let wanted = nodes * resource.objects_per_node();
             if wanted > stored {
                 revisions.extend(create(&self.servers, resource, stored, wanted).await?);
             } else if wanted < stored {
@@ -191,7 +192,8 @@ async fn join(
 
 /// Creates the objects numbered `first..end`, and returns their revisions.
 async fn create(servers: &Servers, resource: Resource, first: u64, end: u64) -> Result<Vec<i64>> {
-    let (keys, value_bytes) = (end - first, resource.value_bytes());
+    let keys = end - first;
+    let value_bytes = resource.value_bytes();
     let put = |index: u64| {
         let value = value(value_bytes, index * value_bytes as u64);
         etcd::put(resource.key(first + index), value)

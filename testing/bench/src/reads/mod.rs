@@ -136,7 +136,8 @@ impl Run {
             let mut rng = StdRng::seed_from_u64(seed);
             let send = async |channel: Channel| {
                 let number = 2 * rng.random_range(0..prefixes / 2);
-                let (large, small) = (aged_prefix(number), aged_prefix(number + 1));
+                let large = aged_prefix(number);
+                let small = aged_prefix(number + 1);
                 let index = rng.random_range(0..PAGE_KEYS);
                 match request {
                     Request::Nothing => Ok(()),
@@ -186,7 +187,8 @@ impl Run {
                 .await
                 .context("the quiet prefix")
         };
-        let (before, after) = (cost_after(1).await?, cost_after(GROWTH - 1).await?);
+        let before = cost_after(1).await?;
+        let after = cost_after(GROWTH - 1).await?;
         Ok([
             figure("watch that resumes on a quiet prefix, CPU ms", 2, before),
             figure(
@@ -210,7 +212,9 @@ impl Run {
         mut send: impl AsyncFnMut(Channel) -> Result<()>,
     ) -> Result<f64> {
         self.cluster.wait_until_idle().await?;
-        let (start, before, mut calls) = (Instant::now(), self.cluster.cpu_seconds()?, 0_u32);
+        let start = Instant::now();
+        let before = self.cluster.cpu_seconds()?;
+        let mut calls = 0_u32;
         while start.elapsed() < self.duration {
             in_time(send(self.channels[calls as usize % NODES].clone())).await?;
             calls += 1;

@@ -68,7 +68,9 @@ impl Prefix {
     }
 
     pub(super) fn check_list(self, page: &RangeResponse, keys_only: bool) -> Result<()> {
-        let (name, found, count) = (self.name(), page.kvs.len(), page.count);
+        let name = self.name();
+        let found = page.kvs.len();
+        let count = page.count;
         ensure!(
             found as u64 == self.keys && count == self.keys.cast_signed() && !page.more,
             "the list of {name} has {found} keys and count {count}"

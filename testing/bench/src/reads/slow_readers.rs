@@ -51,7 +51,8 @@ pub(super) async fn measure(runner: &Runner, system: System, keys: u64) -> Resul
     let flags = Vec::from_iter((system == System::Hstore).then(|| MEMORY_FLAG.to_owned()));
     let layout = Layout::local(NODES);
     let cluster = Cluster::start(system, layout, runner.security, &flags, &runner.binaries).await?;
-    let (servers, large) = (cluster.servers(), Prefix::new("large", keys, VALUE_BYTES));
+    let servers = cluster.servers();
+    let large = Prefix::new("large", keys, VALUE_BYTES);
     for prefix in [large, SMALL] {
         let put = |index| prefix.put(index);
         servers.put_aged(prefix.keys, VALUE_BYTES, put).await?;

@@ -86,9 +86,11 @@ pub(super) async fn measure(runner: &Runner, state: ReplicaState) -> Result<Vec<
     let cluster = members.start(None, runner).await?;
     let mut voters = cluster.servers();
     voters.addresses.truncate(VOTERS);
-    let (pace, dataset) = (Pace::Closed(CLIENTS), Dataset::new(KEYS, VALUE_BYTES));
+    let pace = Pace::Closed(CLIENTS);
+    let dataset = Dataset::new(KEYS, VALUE_BYTES);
     let load = Load::new(Operation::Put, pace, dataset, runner.duration);
-    let (mut disk_bytes, mut wal_bytes) = (0_u64, 0);
+    let mut disk_bytes = 0_u64;
+    let mut wal_bytes = 0;
     let observe = || {
         for index in 0..VOTERS {
             let usage = cluster.disk_usage(index)?;

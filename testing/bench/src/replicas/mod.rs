@@ -87,7 +87,8 @@ impl Members {
             System::Hstore => format!("--snapshot-log-bytes={}", puts as usize * VALUE_BYTES),
             _ => format!("--snapshot-count={puts}"),
         });
-        let (layout, flags) = (Layout::local(self.voters), flag.as_slice());
+        let layout = Layout::local(self.voters);
+        let flags = flag.as_slice();
         let mut cluster = Cluster::start(
             self.system,
             layout,
@@ -182,7 +183,8 @@ fn placements(watchers: u64) -> impl Iterator<Item = Placement> {
 
 async fn measure_size(runner: &Runner, options: &Options, members: Members) -> Result<Vec<Figure>> {
     let cluster = members.start(Some(options.snapshot_puts), runner).await?;
-    let (servers, dataset) = (cluster.servers(), Dataset::new(KEYS, VALUE_BYTES));
+    let servers = cluster.servers();
+    let dataset = Dataset::new(KEYS, VALUE_BYTES);
     let load = |operation, duration| Load::new(operation, Pace::Closed(CLIENTS), dataset, duration);
     servers.load(dataset).await?;
     let gets = load(Operation::Get, runner.duration / 2);
@@ -202,11 +204,9 @@ async fn measure_watchers(
     options: &Options,
     placement: Placement,
 ) -> Result<Vec<Figure>> {
-    let (members, count, per_key) = (
-        placement.members,
-        options.watchers,
-        placement.watchers_per_key,
-    );
+    let members = placement.members;
+    let count = options.watchers;
+    let per_key = placement.watchers_per_key;
     let cluster = members.start(Some(WATCHED_SNAPSHOT_PUTS), runner).await?;
     let mut voters = cluster.servers();
     let replicas = voters.addresses.split_off(VOTERS);
@@ -218,10 +218,8 @@ async fn measure_watchers(
     let endpoints: Vec<_> = nodes.iter().cycle().take(WATCH_CONNECTIONS).collect();
     let request = |number| watch::request(number / per_key, true);
     let mut watchers = Watchers::open(&voters, &endpoints, count, Streams::Shared, request).await?;
-    let (pace, dataset) = (
-        Pace::Open(WATCHED_RATE),
-        Dataset::new(count / per_key, VALUE_BYTES),
-    );
+    let pace = Pace::Open(WATCHED_RATE);
+    let dataset = Dataset::new(count / per_key, VALUE_BYTES);
     let load = Load::new(Operation::Put, pace, dataset, runner.duration);
     let before = cpu_seconds(&cluster)?;
     let puts = puts::run(&cluster, &voters, load, 1).await?;

@@ -74,9 +74,13 @@ pub(super) async fn run(
         files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
         anyhow::Ok(files)
     };
-    let (first_term, old) = (term().await?, snapshots()?);
-    let (new, progress) = (RefCell::new(BTreeSet::new()), Progress::default());
-    let (start, mut seconds, mut compactions) = (Instant::now(), 0.0, 0);
+    let first_term = term().await?;
+    let old = snapshots()?;
+    let new = RefCell::new(BTreeSet::new());
+    let progress = Progress::default();
+    let start = Instant::now();
+    let mut seconds = 0.0;
+    let mut compactions = 0;
     let writing = async {
         while compactions < periods_min || new.borrow().is_empty() {
             ensure!(

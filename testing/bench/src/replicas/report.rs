@@ -22,8 +22,10 @@ pub(super) fn estimates(sizes: &Rounds<Members>, watches: &Rounds<Placement>) ->
     let added_us = leader_us(large)? - base_us;
     let events_per_core = watched(EVENTS)? / watched(REPLICA_CORES)?;
     let rows = [0.0, 1.0, 2.0, 4.0].map(|factor| {
-        let (replicas, put_us) = (factor * large.replicas as f64, base_us + factor * added_us);
-        let (puts, events) = (1e6 / put_us, replicas * events_per_core / 1e6);
+        let replicas = factor * large.replicas as f64;
+        let put_us = base_us + factor * added_us;
+        let puts = 1e6 / put_us;
+        let events = replicas * events_per_core / 1e6;
         format!("{replicas} | {put_us:.1} | {puts:.0} | {events:.1}")
     });
     let labels = format!(
@@ -36,7 +38,8 @@ pub(super) fn estimates(sizes: &Rounds<Members>, watches: &Rounds<Placement>) ->
 #[test]
 fn estimates_are_linear_in_the_number_of_replicas() {
     use crate::rounds::figure;
-    let (mut sizes, mut watches) = (Rounds::new(1), Rounds::new(1));
+    let mut sizes = Rounds::new(1);
+    let mut watches = Rounds::new(1);
     for members in super::sizes(24) {
         let leader_us = (members.voters + members.replicas + 13) as f64;
         sizes.record(members, [figure(LEADER_CPU, 0, leader_us)]);

@@ -57,7 +57,8 @@ pub(super) async fn write(
     let mut tasks = JoinSet::new();
     for (worker, address) in servers.endpoints().enumerate() {
         let mut kv = kv_client(address).await?;
-        let (put, end) = (put.clone(), numbers.end);
+        let put = put.clone();
+        let end = numbers.end;
         let starts = numbers.clone().step_by(batch);
         tasks.spawn(async move {
             for first in starts.skip(worker).step_by(workers) {

@@ -44,7 +44,8 @@ pub(super) async fn measure(rate: u32, dir: &Path) -> Result<String> {
 async fn run_round(file: &File, rate: u32, duration: Duration) -> Result<Histogram<u64>> {
     let start = Instant::now();
     let mut ticks = ticker::start(rate, start, start + duration, 1)?.remove(0);
-    let (mut latency, mut number) = (histogram(), 0);
+    let mut latency = histogram();
+    let mut number = 0;
     while let Some(due) = ticks.recv().await {
         write(file, number)?;
         file.sync_data()?;

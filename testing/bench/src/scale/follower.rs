@@ -49,7 +49,8 @@ pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String
     let writes = |duration| Load::new(Operation::Put, Pace::Open(options.rate), dataset, duration);
     let all: Vec<u32> = (1..=NODES).collect();
     let links = fleet.proxy.links();
-    let (mut baseline, mut delayed) = (Vec::new(), Vec::new());
+    let mut baseline = Vec::new();
+    let mut delayed = Vec::new();
     for _round in 0..ROUNDS {
         for (delay, times) in [(Duration::ZERO, &mut baseline), (DELAY, &mut delayed)] {
             let rule = links.add_rule(between(&[slow as u32 + 1], &all), LinkFault::Delay(delay));

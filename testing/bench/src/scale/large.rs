@@ -98,7 +98,8 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn all_steps(&mut self, options: &Options, duration: Duration) -> Result<()> {
-        let (servers, count) = (self.cluster.servers(), self.objects.count);
+        let servers = self.cluster.servers();
+        let count = self.objects.count;
         let address = &servers.addresses[0];
 
         let start = Instant::now();
@@ -188,7 +189,8 @@ impl Run<'_> {
         activity: impl Future<Output = Result<Duration>>,
     ) -> Result<()> {
         let puts = options.load(Operation::Put, BACKGROUND);
-        let (servers, start) = (self.cluster.servers(), Instant::now());
+        let servers = self.cluster.servers();
+        let start = Instant::now();
         let result = measure_during(&servers, puts, Phase::Large, Box::pin(activity)).await;
         let result = result.with_context(|| name.to_owned())?;
         let puts = LoadResult::new(start, result.latency);

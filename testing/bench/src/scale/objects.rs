@@ -73,7 +73,9 @@ impl Objects {
         duration: Duration,
     ) -> Result<LoadResult> {
         let mut connection = Connection::open(address).await?;
-        let (count, start, mut latency) = (self.count, Instant::now(), histogram());
+        let count = self.count;
+        let start = Instant::now();
+        let mut latency = histogram();
         let numbers = numbers.take_while(|_| start.elapsed() < duration);
         let requests = numbers.map(|number| (number, encode(request, count, number)));
         let path = if let Request::Update = request {
@@ -140,8 +142,10 @@ impl Objects {
 
 fn key(count: u64, number: u64) -> Bytes {
     let services = count.div_ceil(REPLICAS);
-    let (service, replica) = (number % services, number / services);
-    let (namespace, template) = (hash(service) % NAMESPACES, hash(service) >> 24);
+    let service = number % services;
+    let replica = number / services;
+    let namespace = hash(service) % NAMESPACES;
+    let template = hash(service) >> 24;
     let suffix = hash(!number) >> 48;
     let name = format!("service-{service}-{template:010x}-{suffix:04x}{replica:x}");
     format!("{PREFIX}namespace-{namespace:03}/{name}").into()

@@ -11,7 +11,9 @@ use crate::system::System;
 
 /// Runs the measurement for each key count and returns a Markdown table.
 pub(super) async fn measure(runner: &Runner, options: &Options) -> Result<String> {
-    let (mut rows, nodes, value_bytes) = (Vec::new(), options.nodes, runner.dataset.value_bytes);
+    let mut rows = Vec::new();
+    let nodes = options.nodes;
+    let value_bytes = runner.dataset.value_bytes;
     for &keys in &options.key_counts {
         let dataset = Dataset::new(keys, value_bytes);
         let mut cluster = runner.start(System::Hstore, nodes).await?;

@@ -37,10 +37,12 @@ pub(super) async fn measure(cluster: &Cluster, writes: Load) -> Result<ActivityR
         nodes.map(|index| cluster.snapshot_files(index)).collect()
     };
     let mut kv = kv_client(&servers.addresses[0]).await?;
-    let (mut seconds, mut latency) = (0.0, histogram());
+    let mut seconds = 0.0;
+    let mut latency = histogram();
     let start = Instant::now();
     let before = files()?;
-    let (mut now, mut is_busy) = (before.clone(), false);
+    let mut now = before.clone();
+    let mut is_busy = false;
     while is_busy || !all_have_new_snapshot(&before, &now) {
         ensure!(start.elapsed() < TIMEOUT, "timed out waiting for snapshots");
         if !is_busy {

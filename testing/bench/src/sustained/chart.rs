@@ -38,7 +38,8 @@ polyline.hstore { fill: none; stroke: #0969da }
 pub(super) fn draw(outcomes: &[(System, Outcome)]) -> Result<String> {
     let mut svg = STYLE.to_owned();
     for ((system, _), x) in outcomes.iter().zip([20, 100]) {
-        let (name, label) = (system.name(), x + 26);
+        let name = system.name();
+        let label = x + 26;
         writeln!(
             svg,
             r#"<rect class="{name}" x="{x}" y="22" width="20" height="3"/><text x="{label}" y="28">{name}</text>"#
@@ -46,7 +47,8 @@ pub(super) fn draw(outcomes: &[(System, Outcome)]) -> Result<String> {
     }
     svg += r#"<text class="note" x="420" y="28">Bars below the time axis mark the snapshot, then the join</text>"#;
     for (index, (title, series)) in PANELS.into_iter().enumerate() {
-        let (left, top) = (58 + index % 2 * PANEL_WIDTH, 80 + index / 2 * PANEL_HEIGHT);
+        let left = 58 + index % 2 * PANEL_WIDTH;
+        let top = 80 + index / 2 * PANEL_HEIGHT;
         writeln!(svg, r#"<g transform="translate({left} {top})">"#)?;
         writeln!(svg, r#"<text class="title" x="-38" y="-18">{title}</text>"#)?;
         draw_plot(&mut svg, outcomes, series)?;
@@ -67,10 +69,8 @@ fn draw_plot(svg: &mut String, outcomes: &[(System, Outcome)], series: &[Series]
             .filter_map(|it| it.1.peak(series))
             .fold(1.0, f64::max)
     };
-    let (end, largest) = (
-        peak(TIME),
-        series.iter().copied().map(peak).fold(1.0, f64::max),
-    );
+    let end = peak(TIME);
+    let largest = series.iter().copied().map(peak).fold(1.0, f64::max);
     let step = tick_step(largest);
     let top = (largest.ceil() as usize).next_multiple_of(step);
     let x = |seconds: f64| seconds.min(end) / end * PLOT_WIDTH;
@@ -92,9 +92,11 @@ fn draw_plot(svg: &mut String, outcomes: &[(System, Outcome)], series: &[Series]
     for ((system, outcome), offset) in outcomes.iter().zip([3.0, 8.0]) {
         let name = system.name();
         for (series, style) in series.iter().zip([r#"width="2""#, r#"dasharray="4 3""#]) {
-            let (mut points, mut left) = (Vec::new(), 0.0);
+            let mut points = Vec::new();
+            let mut left = 0.0;
             for window in &outcome.windows {
-                let (right, y) = (x(window.end_seconds), series(window).map(y));
+                let right = x(window.end_seconds);
+                let y = series(window).map(y);
                 points.extend(y.map(|y| format!("{left:.1},{y:.1} {right:.1},{y:.1}")));
                 left = right;
             }
@@ -105,7 +107,8 @@ fn draw_plot(svg: &mut String, outcomes: &[(System, Outcome)], series: &[Series]
             )?;
         }
         for (_, activity) in outcome.activities() {
-            let (left, top) = (x(activity.start_seconds), PLOT_HEIGHT + offset);
+            let left = x(activity.start_seconds);
+            let top = PLOT_HEIGHT + offset;
             let width = (x(activity.start_seconds + activity.seconds) - left).max(2.0);
             writeln!(
                 svg,

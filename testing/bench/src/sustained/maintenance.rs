@@ -32,7 +32,8 @@ pub(super) async fn snapshot(cluster: &Cluster, origin: Instant) -> Result<Activ
 
 /// Adds a learner, waits until it has caught up, and removes it. The load began at `origin`.
 pub(super) async fn join(cluster: &Cluster, origin: Instant) -> Result<Activity> {
-    let (fleet, leader) = (&cluster.fleet, cluster.leader().await?);
+    let fleet = &cluster.fleet;
+    let leader = cluster.leader().await?;
     let client = || ClusterClient::new(fleet.connections[leader].channel());
     // A change that timed out may have been applied, so the member list decides.
     let find_learner = || async {
@@ -100,7 +101,8 @@ async fn catch_up(cluster: &Cluster, leader: usize) -> Result<()> {
 
 /// Kills a follower. Returns the time from its restart until it serves a linearizable read.
 pub(super) async fn restart(cluster: &Cluster) -> Result<Duration> {
-    let (fleet, follower) = (&cluster.fleet, (cluster.leader().await? + 1) % NODES);
+    let fleet = &cluster.fleet;
+    let follower = (cluster.leader().await? + 1) % NODES;
     fleet.node(follower).kill();
     let start = Instant::now();
     fleet.node(follower).start(&StartMode::Start)?;
@@ -127,13 +129,15 @@ async fn observe<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<Activity> {
     let disk_bytes = || anyhow::Ok(cluster.disk_usage(node)?.values().sum::<u64>());
-    let (before, start) = (disk_bytes()?, Instant::now());
+    let before = disk_bytes()?;
+    let start = Instant::now();
     let mut peak = before;
     let sample = || disk_bytes().map(|bytes| peak = peak.max(bytes));
     let work = async { timeout(LONG_TIMEOUT, work).await.context("timed out")? };
     let result = sample_during(work, 2 * POLL_INTERVAL, sample).await;
     result.with_context(|| format!("the {name} failed"))?;
-    let (seconds, growth_mib) = (start.elapsed().as_secs_f64(), mib(peak - before));
+    let seconds = start.elapsed().as_secs_f64();
+    let growth_mib = mib(peak - before);
     eprintln!("{name}: {seconds:.1} s; the leader's disk use grew by {growth_mib:.0} MiB");
     Ok(Activity {
         start_seconds: start.duration_since(origin).as_secs_f64(),

@@ -59,8 +59,10 @@ pub(super) const RESIDENT: Series = |it| Some(it.resident_mib);
 
 impl Outcome {
     pub(super) fn figures(&self) -> Vec<Figure> {
-        let (median, peak) = (|it| median(self.values(it)), |it| self.peak(it));
-        let (snapshot, join) = (&self.snapshot, &self.join);
+        let median = |it| median(self.values(it));
+        let peak = |it| self.peak(it);
+        let snapshot = &self.snapshot;
+        let join = &self.join;
         let worst_rate = self.values(RATE).reduce(f64::min);
         let errors: u64 = self.windows.iter().map(|it| it.errors).sum();
         let overhead = peak(DISK).zip(peak(RETAINED)).map(|it| it.0 / it.1);

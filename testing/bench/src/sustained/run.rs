@@ -58,13 +58,16 @@ struct Run {
 
 impl Run {
     async fn measure(&self) -> Result<Outcome> {
-        let (cluster, start, duration) = (&self.cluster, self.start, self.load.duration);
+        let cluster = &self.cluster;
+        let start = self.start;
+        let duration = self.load.duration;
         let cpu_seconds = own_cpu_seconds()?;
         let activities = async {
             sleep_until(start + duration / 3).await;
             let snapshot = maintenance::snapshot(cluster, start).await?;
             sleep_until(start + duration / 2).await;
-            let (bytes, puts) = (cluster.written_bytes_without_sync()?, self.puts());
+            let bytes = cluster.written_bytes_without_sync()?;
+            let puts = self.puts();
             let join = maintenance::join(cluster, start).await?;
             let bytes = difference(cluster.written_bytes_without_sync()?, bytes);
             Ok((snapshot, join, bytes, self.puts() - puts))
@@ -92,7 +95,8 @@ impl Run {
     /// Runs the load with its compactions.
     async fn update(&self) -> Result<Vec<Window>> {
         let load = self.cluster.servers().prepare(self.load).await?;
-        let (mut windows, mut window) = (Vec::new(), Window::default());
+        let mut windows = Vec::new();
+        let mut window = Window::default();
         print!("{}", markdown::table(WINDOW_LABELS, []));
         let sampling = async {
             for second in 1..u64::MAX {
@@ -144,7 +148,8 @@ impl Run {
     async fn compact_periodically(&self) -> Result<()> {
         let root = || self.cluster.as_root(0);
         let position = async || anyhow::Ok((etcd::revision(root()).await?, self.puts()));
-        let (mut previous, mut due) = (position().await?, self.start);
+        let mut previous = position().await?;
+        let mut due = self.start;
         loop {
             due = Instant::now().max(due + PERIOD);
             sleep_until(due).await;

@@ -60,7 +60,8 @@ impl AuthAdmin {
 
     /// Counts the changes with an unknown outcome that may still take effect.
     fn pending_changes(&self, worker: &Worker) -> usize {
-        let (now, history) = (worker.recorder.now(), self.connector.auth_history());
+        let now = worker.recorder.now();
+        let history = self.connector.auth_history();
         let is_pending = |change: &&Change| {
             change.learned.is_none() && change.returned.0 + IN_FLIGHT_NANOS_MAX > now.0
         };

@@ -35,7 +35,8 @@ const FREQUENT: [Served; 3] = [Write, LinearizableRead, WatchResponse];
 const RARE: [Served; 3] = [LeaseGrant, Renewal, Lock];
 
 pub(super) async fn inject(world: &World, injection: &Injection) -> Result<Outcome> {
-    let (fleet, route) = (&world.fleet, &world.route);
+    let fleet = &world.fleet;
+    let route = &world.route;
     let Some(leader) = progress::wait_until_ready(fleet).await else {
         return Ok(Outcome::Skipped("not all nodes are ready".to_owned()));
     };
@@ -95,7 +96,8 @@ impl Target<'_> {
 
     /// Cuts off the learner together with the leader, and then alone.
     async fn partition(&self, duration: Duration) -> Result<()> {
-        let (fleet, links) = (&self.world.fleet, self.world.fleet.proxy.links());
+        let fleet = &self.world.fleet;
+        let links = self.world.fleet.proxy.links();
         let cut_off = |side: &[u32]| {
             let others = (1..=fleet.nodes.len() as u32).filter(|node| !side.contains(node));
             links.add_rule(between(side, &others.collect::<Vec<_>>()), LinkFault::Cut)

@@ -61,7 +61,8 @@ impl Route {
         recorder.open_stream(id, Revision(0));
         let watch = pinned.watch(KeyRange::all()).begin();
         let mut watch = watch.with_reconnect_timeout(RECONNECT_TIMEOUT);
-        let (revision, at) = (Revision(watch.ready().await?.0 - 1), recorder.now());
+        let revision = Revision(watch.ready().await?.0 - 1);
+        let at = recorder.now();
         recorder.watch_message(id, WatchMessage::Created { at, revision });
         loop {
             let batch = match watch.next().await {

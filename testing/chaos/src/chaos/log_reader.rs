@@ -118,7 +118,8 @@ impl LogReader {
     /// Reads a node's whole log, adds new revisions and compares the rest. Writes must have
     /// stopped.
     pub(super) async fn read_back(&mut self, node: &NodeConnection, name: &str) -> Result<()> {
-        let (node, keys) = (load::pinned(node, CLIENT, PAGE_TIMEOUT), load::keys());
+        let node = load::pinned(node, CLIENT, PAGE_TIMEOUT);
+        let keys = load::keys();
         let (mut entries, revision) = eventually(READ_BACK_TIMEOUT, || node.read_log(&keys))
             .await
             .with_context(|| format!("cannot read the history from {name}"))?;

@@ -257,10 +257,8 @@ async fn run_faults(
 }
 
 fn set_latencies(fleet: &Fleet, seed: u64) {
-    let (mut rng, nodes) = (
-        StdRng::seed_from_u64(seed),
-        (1..=fleet.nodes.len() as u32).collect::<Vec<_>>(),
-    );
+    let mut rng = StdRng::seed_from_u64(seed);
+    let nodes = (1..=fleet.nodes.len() as u32).collect::<Vec<_>>();
     for link in hstore_links::between(&nodes, &nodes) {
         let latency = Duration::from_millis(rng.random_range(1..=20));
         fleet.proxy.links().set_latency(vec![link], latency);
@@ -340,7 +338,8 @@ async fn run_under_load(
         let caveat = "the log was not read back, so lease expiries may be reported as violations";
         summary.errors.push(caveat.to_owned());
     }
-    let (history, stats) = (load.finish(log), world.recorder.stats());
+    let history = load.finish(log);
+    let stats = world.recorder.stats();
     summary.acknowledged = stats.writes;
     summary.fenced = (stats.fenced_applied, stats.fenced_rejected);
     summary.errors.extend(world.recorder.violations());

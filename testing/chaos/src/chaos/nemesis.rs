@@ -180,7 +180,8 @@ pub(super) async fn run(
 
 /// Waits for `writes` more acknowledged writes. Returns `false` on timeout.
 pub(super) async fn wait_for_writes(world: &World, writes: u64, timeout: Duration) -> Result<bool> {
-    let (start, before) = (Instant::now(), world.recorder.stats().writes);
+    let start = Instant::now();
+    let before = world.recorder.stats().writes;
     while world.recorder.stats().writes < before + writes {
         if start.elapsed() > timeout {
             return Ok(false);

@@ -35,7 +35,8 @@ const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
 const WRITE_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn inject(world: &World, injection: &Injection) -> Result<Outcome> {
-    let (fleet, fault) = (&world.fleet, injection.fault);
+    let fleet = &world.fleet;
+    let fault = injection.fault;
     let Some(leader) = wait_until_ready(fleet).await else {
         return Ok(Outcome::Skipped("not all nodes are ready".to_owned()));
     };
@@ -132,7 +133,8 @@ async fn leader_timeout(fleet: &Fleet, leader: usize) -> Result<Duration> {
 }
 
 pub(super) async fn get(fleet: &Fleet, index: usize, path: &str) -> Result<String> {
-    let (address, line) = (fleet.endpoints[index].to_string(), format!("GET {path}"));
+    let address = fleet.endpoints[index].to_string();
+    let line = format!("GET {path}");
     let response = timeout(HEALTHY_TIMEOUT, http::fetch(&address, &line, &[], ""));
     Ok(response.await??.into_body())
 }

@@ -73,7 +73,9 @@ pub(super) async fn check_serving(world: &World, clients: u64) -> Result<()> {
     for (index, node) in world.fleet.connections.iter().enumerate() {
         let client = load::pinned(node, ClientId(clients + 1 + index as u64), REQUEST_TIMEOUT);
         let start = Instant::now();
-        let (mut writes, mut reads, mut attempts) = (0, 0, 0);
+        let mut writes = 0;
+        let mut reads = 0;
+        let mut attempts = 0;
         while writes < REQUESTS_MIN || reads < REQUESTS_MIN {
             attempts += 1;
             let key = Bytes::from_static(KEYS[attempts as usize % KEYS.len()].as_bytes());

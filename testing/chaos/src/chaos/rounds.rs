@@ -39,7 +39,9 @@ pub(super) async fn run(
             // The summary reports the unsupported fault and fails the run.
             continue;
         }
-        let (mut targets, mut skips, mut turn) = (0, 0, 0);
+        let mut targets = 0;
+        let mut skips = 0;
+        let mut turn = 0;
         while targets < round.targets {
             let injection = schedule::for_round(&mut rng, faults[turn % faults.len()]);
             turn += 1;

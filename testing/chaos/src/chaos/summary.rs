@@ -79,7 +79,8 @@ impl Summary {
         let report = &self.report;
         // A missing log is already reported as an error.
         if report.log_entries > 0 && report.lock_unchecked > 0 {
-            let (unchecked, all) = (report.lock_unchecked, report.lock_grants);
+            let unchecked = report.lock_unchecked;
+            let all = report.lock_grants;
             findings.push(format!(
                 "{unchecked} of {all} lock grants are past the end of the log"
             ));
@@ -105,14 +106,16 @@ impl Summary {
         }
         for (index, (start, end)) in self.usage.iter().enumerate() {
             if end.fds > start.fds + FD_GROWTH_MAX {
-                let (from, to) = (start.fds, end.fds);
+                let from = start.fds;
+                let to = end.fds;
                 findings.push(format!(
                     "n{}: open files grew from {from} to {to}",
                     index + 1
                 ));
             }
             if end.resident_bytes > start.resident_bytes + MEMORY_GROWTH_MAX {
-                let (from, to) = (mib(start.resident_bytes), mib(end.resident_bytes));
+                let from = mib(start.resident_bytes);
+                let to = mib(end.resident_bytes);
                 findings.push(format!(
                     "n{}: memory grew from {from} to {to} MiB",
                     index + 1

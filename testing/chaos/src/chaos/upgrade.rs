@@ -353,7 +353,8 @@ impl<'a> Upgrade<'a> {
     /// The old server must not join with an empty directory, although the new one can.
     async fn check_join_lockout(&mut self) -> Result<()> {
         let world = Arc::get_mut(&mut self.world).context("the load is still running")?;
-        let (old, new) = (world.fleet.add_node()?, world.fleet.add_node()?);
+        let old = world.fleet.add_node()?;
+        let new = world.fleet.add_node()?;
         let fleet = &self.world.fleet;
         let join = StartMode::Join(fleet.node(1).addresses.peer);
         let connection = &fleet.connections[1];

@@ -44,7 +44,8 @@ pub(super) async fn run(servers: &[PathBuf], duration: Duration, threads: usize)
     }
     sleep(SETTLE).await;
     let terms = try_join_all(fleets.iter().map(term)).await?;
-    let (running, end) = (Arc::new(()), Instant::now() + duration);
+    let running = Arc::new(());
+    let end = Instant::now() + duration;
     let threads = threads * std::thread::available_parallelism()?.get();
     // Each thread parks first, or the early ones would delay the start of the others.
     let spawn = |_| {
@@ -106,12 +107,11 @@ async fn term(fleet: &Fleet) -> Result<u64> {
 
 /// Alternates between puts and linearizable gets.
 async fn send_requests(node: &NodeConnection, end: Instant) -> Counts {
-    let (mut client, mut counts) = (KvClient::new(node.channel()), Counts::default());
+    let mut client = KvClient::new(node.channel());
+    let mut counts = Counts::default();
     while Instant::now() < end {
-        let (key, sent_at) = (
-            format!("starvation/{}", counts.requests / 2 % 100).into(),
-            Instant::now(),
-        );
+        let key = format!("starvation/{}", counts.requests / 2 % 100).into();
+        let sent_at = Instant::now();
         let request = async {
             if counts.requests.is_multiple_of(2) {
                 let value = vec![b'v'; 256].into();

@@ -11,7 +11,8 @@ use super::items::Items;
 
 /// Returns items such as `hstore-cli get: --rev`, for both programs and etcd's command line.
 pub(super) async fn flags(server: &Path) -> Result<Items> {
-    let (dir, mut items) = (tempfile::tempdir()?, Items::default());
+    let dir = tempfile::tempdir()?;
+    let mut items = Items::default();
     for program in ["hstore-server", "hstore-cli"] {
         let script = text(command(
             server,
@@ -46,7 +47,8 @@ pub(super) async fn flags(server: &Path) -> Result<Items> {
 
 /// Returns the variables that the server reads settings from, and those that a help text names.
 pub(super) async fn variables(server: &Path, flags: &Items) -> Result<Items> {
-    let (dir, mut items) = (tempfile::tempdir()?, Items::default());
+    let dir = tempfile::tempdir()?;
+    let mut items = Items::default();
     for flag in flags
         .iter()
         .filter_map(|item| item.strip_prefix("hstore-server start: --"))

@@ -29,7 +29,8 @@ const INTENDED_BREAKS: &[&str] = &[];
 pub(crate) async fn check(old: &Path, new: &Path) -> Result<()> {
     let release = Release::latest().version;
     println!("upgrade: comparing the interfaces with {release}");
-    let (old, new) = (std::path::absolute(old)?, std::path::absolute(new)?);
+    let old = std::path::absolute(old)?;
+    let new = std::path::absolute(new)?;
     let (old_flags, new_flags) =
         tokio::try_join!(command_line::flags(&old), command_line::flags(&new))?;
     let mut results = vec![compare("commands and flags", &old_flags, &new_flags)];

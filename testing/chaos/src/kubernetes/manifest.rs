@@ -42,7 +42,8 @@ pub(super) async fn validate(client: &Client) -> Result<()> {
 
 async fn create(client: &Client, object: &Value) -> Result<()> {
     let field = |name| object[name].as_str().context("an object has no type");
-    let (version, kind) = (field("apiVersion")?, field("kind")?);
+    let version = field("apiVersion")?;
+    let kind = field("kind")?;
     let root = if version == "v1" { "api" } else { "apis" };
     let collection = match kind {
         "Namespace" => String::new(),

@@ -93,7 +93,8 @@ impl Cluster {
     /// Starts etcd on the next node.
     async fn add_member(&mut self, logs: &Path) -> Result<()> {
         let index = self.members.len();
-        let (name, dir) = (node_name(index), self.node_dir(index));
+        let name = node_name(index);
+        let dir = self.node_dir(index);
         fs::create_dir_all(dir.join("pki/etcd"))?;
         let manifest = dir.join("manifests/etcd.yaml");
         if index == 0 {

@@ -214,10 +214,8 @@ impl<'a> Checker<'a> {
             Outcome::Failed(reason) => change.function.apply(value) == Err(reason),
             Outcome::Written { .. } | Outcome::Rejected | Outcome::Unknown => true,
         };
-        let (first, end) = (
-            order.before(change.invoked).revision,
-            order.upper_bound(change.returned),
-        );
+        let first = order.before(change.invoked).revision;
+        let end = order.upper_bound(change.returned);
         let later = self.versions(&change.key).iter();
         let mut later = later.filter(|(revision, _)| first < *revision && *revision < end);
         if !is_explained(self.value_at(&change.key, first))

@@ -53,7 +53,8 @@ pub(super) fn random(plan: &Plan, rng: &mut SplitMix64, model: &Model, value: &B
     let target = key(rng.below(plan.keys));
     let prev_kv = rng.percent(40);
     let roll = rng.below(100);
-    let (keys, current) = (KeyRange::One(target.clone()), model.get(&target));
+    let keys = KeyRange::One(target.clone());
+    let current = model.get(&target);
     match roll {
         0..34 => Call::Put(put(&target, value, prev_kv)),
         34..62 => get(&target),
@@ -163,7 +164,8 @@ fn range(plan: &Plan, rng: &mut SplitMix64, current: Revision) -> Range {
 /// Returns a transaction that writes two keys, reads a range and contains a nested transaction.
 fn txn(plan: &Plan, rng: &mut SplitMix64, model: &Model, value: &Bytes) -> Txn {
     let first = rng.below(plan.keys);
-    let (key_a, key_b) = (key(first), key((first + 1) % plan.keys.max(2)));
+    let key_a = key(first);
+    let key_b = key((first + 1) % plan.keys.max(2));
     let meta = model.get(&key_a).map(|cell| cell.meta).unwrap_or_default();
     let offset = rng.below(2) as i64;
     let targets = [

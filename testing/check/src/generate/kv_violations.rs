@@ -136,8 +136,8 @@ impl Planted {
             }
             Planted::HistoricalReadDiffers => {
                 let old_revision = world.model.revision();
-                let (before, mut past) =
-                    (peek(world, &key), Range::new(KeyRange::One(key.clone())));
+                let before = peek(world, &key);
+                let mut past = Range::new(KeyRange::One(key.clone()));
                 past.revision = old_revision;
                 world.call(put(&two));
                 world.call_with(calls::read(past), |_, reply| {

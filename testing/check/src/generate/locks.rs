@@ -83,7 +83,8 @@ impl LockRun {
             (Call::Put(put), Reply::Put { previous: None })
         } else {
             let delete = calls::delete(KeyRange::One(key), false);
-            let (deleted, previous) = (1, Vec::new());
+            let deleted = 1;
+            let previous = Vec::new();
             (Call::Delete(delete), Reply::Delete { deleted, previous })
         };
         let now = revision.0.unsigned_abs() * 10;

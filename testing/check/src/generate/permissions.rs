@@ -143,7 +143,8 @@ impl AuthRun {
     }
 
     fn request(&mut self, timing: &Timing, client: usize, rng: &mut SplitMix64) {
-        let (invoked, returned) = (Moment(timing.invoked), Moment(timing.returned));
+        let invoked = Moment(timing.invoked);
+        let returned = Moment(timing.returned);
         let user: Arc<str> = USERS[client].into();
         let token = self.tokens[client].clone();
         let is_login = token.is_none() || rng.percent(15);
@@ -285,7 +286,8 @@ impl PlantedRight {
             injector.change(command, Ok(()));
         }
         let token = injector.login("a", Ok(()));
-        let (password, name) = (PasswordHash::new("b"), "victim".into());
+        let password = PasswordHash::new("b");
+        let name = "victim".into();
         let change_password = AuthCommand::UserPassword { name, password };
         let put_succeeds = |injector: &mut Injector<'_>| {
             injector.request(Some(&token), AuthAction::Do(put("v")), Ok(()));
@@ -299,7 +301,8 @@ impl PlantedRight {
                 put_succeeds(&mut injector);
             }
             P::DoneWithoutRole => {
-                let (user, role) = ("victim".into(), role());
+                let user = "victim".into();
+                let role = role();
                 injector.change(AuthCommand::RevokeRole { user, role }, Ok(()));
                 put_succeeds(&mut injector);
             }
@@ -413,7 +416,8 @@ fn add_user(name: &str, password: &str) -> AuthCommand {
 }
 
 pub(crate) fn grant_role(user: &str, role: &str) -> AuthCommand {
-    let (user, role) = (user.into(), role.into());
+    let user = user.into();
+    let role = role.into();
     AuthCommand::GrantRole { user, role }
 }
 

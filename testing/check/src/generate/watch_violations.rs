@@ -118,7 +118,8 @@ impl PlantedWatch {
             }
             PlantedWatch::EarlyNotice => {
                 stream.messages.truncate(FIRST_EVENTS);
-                let (at, revision) = (stream.messages[0].at(), log.last);
+                let at = stream.messages[0].at();
+                let revision = log.last;
                 stream
                     .messages
                     .push(WatchMessage::Progress { at, revision });
@@ -170,10 +171,8 @@ impl PlantedWatch {
                 batches(stream).find(|events| events.len() > 1)?.pop();
             }
             PlantedWatch::OutOfOrder => {
-                let (one, two) = (
-                    stream.messages[middle].at(),
-                    stream.messages[middle + 1].at(),
-                );
+                let one = stream.messages[middle].at();
+                let two = stream.messages[middle + 1].at();
                 stream.messages.swap(middle, middle + 1);
                 stream.messages[middle] = with_time(stream.messages[middle].clone(), one);
                 stream.messages[middle + 1] = with_time(stream.messages[middle + 1].clone(), two);

@@ -149,7 +149,8 @@ impl Watcher<'_> {
     }
 
     fn run(&mut self) -> (WatchSpec, Vec<Stream>) {
-        let (options, last) = (self.random_options(), self.log.last);
+        let options = self.random_options();
+        let last = self.log.last;
         let oldest = self.log.compacted.max(Revision(1));
         let mut start = match self.rng.below(4) {
             0 => Revision(0),
@@ -170,7 +171,8 @@ impl Watcher<'_> {
 
     /// Generates one stream. If it disconnects, also returns the revision to resume from.
     fn stream(&mut self, options: &WatchSpec, start: Revision) -> (Stream, Option<Revision>) {
-        let (last, compacted) = (self.log.last, self.log.compacted);
+        let last = self.log.last;
+        let compacted = self.log.compacted;
         let opened_at = self.tick();
         // The node may lag. A watch without a start revision begins after the node's revision.
         let node_revision = self.random_revision(compacted.max(Revision(1)), last);

@@ -343,13 +343,16 @@ mod tests {
     use crate::generate::permissions::{grant, grant_role, one};
 
     fn span(start: &'static str, end: &'static str) -> KeyRange {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         KeyRange::Span { start, end }
     }
 
     #[test]
     fn adjacent_ranges_cover_their_union() {
-        let (a, b, c) = (span("b", "d"), span("d", "f"), KeyRange::From("k".into()));
+        let a = span("b", "d");
+        let b = span("d", "f");
+        let c = KeyRange::From("k".into());
         let granted = [&a, &b, &c];
         for keys in [
             one("b"),
@@ -423,7 +426,8 @@ mod tests {
         let name = "u".into();
         assert_eq!(users.change(&AuthCommand::UserDelete { name }), Ok(()));
         assert_eq!(users.authorize(&user(8), &put(false)), denied);
-        let (name, password) = ("u".into(), None);
+        let name = "u".into();
+        let password = None;
         let added = users.change(&AuthCommand::UserAdd { name, password });
         assert_eq!(added, Ok(()));
         assert_eq!(users.authorize(&user(8), &put(false)), old);
@@ -440,7 +444,8 @@ mod tests {
         // A user created without a password never gets one.
         assert_eq!(users.change(&command(&new)), Ok(()));
         assert!(!users.verify_password("u", &new));
-        let (name, password) = ("v".into(), Some(old.clone()));
+        let name = "v".into();
+        let password = Some(old.clone());
         assert_eq!(
             users.change(&AuthCommand::UserAdd { name, password }),
             Ok(())
@@ -450,7 +455,8 @@ mod tests {
                 && !users.verify_password("v", &new)
                 && !users.verify_password("w", &old)
         );
-        let (name, password) = ("v".into(), new.clone());
+        let name = "v".into();
+        let password = new.clone();
         assert_eq!(
             users.change(&AuthCommand::UserPassword { name, password }),
             Ok(())

@@ -78,8 +78,8 @@ pub fn check(history: &History, limits: &Limits) -> Findings {
             report(&key, &key_history, event, &mut findings);
         } else if findings.undecided > before {
             // Unknown outcomes never return, so in a long history they multiply the configurations.
-            let (mut frontier, mut second) =
-                (Frontier::new(&key_history, limits), Findings::default());
+            let mut frontier = Frontier::new(&key_history, limits);
+            let mut second = Findings::default();
             frontier.is_optimistic = true;
             if search(&mut frontier, &key_history, limits, &mut second).is_ok() {
                 findings.undecided = findings.undecided.min(before + second.undecided);
@@ -96,7 +96,8 @@ fn search(
     limits: &Limits,
     findings: &mut Findings,
 ) -> Result<(), project::Event> {
-    let (mut in_window, mut gave_up) = (0, false);
+    let mut in_window = 0;
+    let mut gave_up = false;
     for event in &history.events {
         match frontier.process(*event) {
             frontier::Verdict::Consistent => {}

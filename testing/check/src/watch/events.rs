@@ -59,7 +59,8 @@ pub(super) fn contents(view: &StreamView<'_>, reporter: &mut Reporter<'_>) {
             && !same_record(&expected, record)
         {
             reporter.report(Kind::WatchWrongOrigin, at, || {
-                let (expected, actual) = (display::record(&expected), display::record(record));
+                let expected = display::record(&expected);
+                let actual = display::record(record);
                 format!("received {actual}, expected {expected}")
             });
         }

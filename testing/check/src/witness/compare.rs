@@ -138,7 +138,8 @@ fn diff_write(expected: &Reply, actual: &Reply) -> Option<Difference> {
 fn diff_previous(expected: &[Record], actual: &[Record]) -> Option<Difference> {
     let longest = expected.len().max(actual.len());
     (0..longest).find_map(|index| {
-        let (expected, actual) = (expected.get(index), actual.get(index));
+        let expected = expected.get(index);
+        let actual = actual.get(index);
         if let (Some(expected), Some(actual)) = (expected, actual)
             && same_record(expected, actual)
         {
@@ -172,7 +173,8 @@ fn diff_txn(txn: &Txn, expected: &Reply, actual: &Reply) -> Option<Difference> {
     };
     if expected != actual {
         let branch = |succeeded: &bool| if *succeeded { "then" } else { "else" };
-        let (expected, actual) = (branch(expected), branch(actual));
+        let expected = branch(expected);
+        let actual = branch(actual);
         let detail = format!("expected branch `{expected}`, found `{actual}`");
         return Some(Difference::new(Kind::WrongBranch, detail));
     }
@@ -195,7 +197,8 @@ fn diff_range(range: &Range, expected: &RangeResult, actual: &RangeResult) -> Op
             return Some(difference);
         }
     }
-    let (want, got) = (expected.records.len(), actual.records.len());
+    let want = expected.records.len();
+    let got = actual.records.len();
     if want != got {
         let shorter = want.min(got);
         let detail = format!(
@@ -240,7 +243,8 @@ fn diff_record(expected: &Record, actual: &Record) -> Option<Difference> {
     if same_record(expected, actual) {
         return None;
     }
-    let (want, got) = (&expected.meta, &actual.meta);
+    let want = &expected.meta;
+    let got = &actual.meta;
     let kind = if expected.key != actual.key {
         Kind::WrongRecords
     } else if expected.value != actual.value {

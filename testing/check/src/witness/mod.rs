@@ -54,7 +54,8 @@ pub fn check(history: &History) -> Findings {
         return findings;
     };
     let order = Order::new(history, completed.iter().map(|(index, _)| *index));
-    let (mut writes, mut reads) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut reads = Vec::new();
     for (index, is_write) in completed {
         let operation = &history.operations[index as usize];
         let Some((revision, _)) = operation.response() else {
@@ -172,10 +173,8 @@ fn check_real_time(
         revision < newest.revision && !operation.is_serializable()
     };
     if is_stale {
-        let (id, observer) = (
-            operation.id,
-            newest.operation.map(|index| id_of(history, index)),
-        );
+        let id = operation.id;
+        let observer = newest.operation.map(|index| id_of(history, index));
         let involved: Vec<OperationId> = [id].into_iter().chain(observer).collect();
         violations.push(Kind::RevisionWentBack, &involved, Some(revision), || {
             let relation = if is_write { "above" } else { "at least" };

@@ -65,7 +65,8 @@ impl<'h, 't> Replay<'h, 't> {
     pub(super) fn run(mut self) {
         let writes = std::mem::take(&mut self.writes);
         let reads = std::mem::take(&mut self.reads);
-        let (mut writes, mut reads) = (&writes[..], &reads[..]);
+        let mut writes = &writes[..];
+        let mut reads = &reads[..];
         let mut log = &self.history.log[..];
         loop {
             let heads = [

@@ -152,7 +152,8 @@ impl<'h> UnknownWrites<'h> {
         let is_unique = writers.len() == 1;
         self.writers.insert(at, writers);
         let path = self.augmenting_path(at)?;
-        let ((first, _), (last, _)) = (*path.first()?, *path.last()?);
+        let (first, _) = *path.first()?;
+        let (last, _) = *path.last()?;
         for (index, revision) in path {
             self.resolve(index, revision);
         }

@@ -266,7 +266,8 @@ impl Replay<'_, '_> {
         if !self.has_ambiguity() {
             return false;
         }
-        let (mut is_uncertain, is_txn) = (false, matches!(call, Call::Txn(_)));
+        let mut is_uncertain = false;
+        let is_txn = matches!(call, Call::Txn(_));
         call.visit(&mut |part| {
             is_uncertain |= match part {
                 Part::Compare(compare) => self.any_uncertain(&compare.keys),

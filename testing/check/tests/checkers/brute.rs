@@ -25,7 +25,8 @@ fn tiny_history(seed: u64, unknown_percent: u64, calls: Calls, mutations: u64) -
         unique_values: seed.is_multiple_of(2),
         log: Log::None,
     };
-    let (mut history, mut rng) = (generate::good(seed, &plan), SplitMix64::new(seed));
+    let mut history = generate::good(seed, &plan);
+    let mut rng = SplitMix64::new(seed);
     for _ in 0..rng.below(mutations) {
         mutate(&mut history, &mut rng);
     }
@@ -41,7 +42,8 @@ fn mutate(history: &mut History, rng: &mut SplitMix64) {
     match rng.below(5) {
         0 => {
             let returned = operation.returned;
-            let (invoked, at) = (operation.invoked, other.invoked);
+            let invoked = operation.invoked;
+            let at = other.invoked;
             operation.invoked = at.min(returned.unwrap_or(at)).max(invoked.min(at));
         }
         1 => operation.outcome = Outcome::Unknown,

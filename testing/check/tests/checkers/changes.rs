@@ -9,7 +9,8 @@ use hstore_core::id::Revision;
 
 /// Returns an increment with an upper bound of 100 that is in flight from `time` to `time + 5`.
 fn add(time: u64, delta: i64, outcome: Outcome) -> Change {
-    let (min, max) = (None, Some(100));
+    let min = None;
+    let max = Some(100);
     Change {
         client: ClientId(time),
         invoked: Moment(time),

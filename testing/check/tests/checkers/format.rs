@@ -82,7 +82,8 @@ fn version_2_is_readable_but_rejects_denied_watches() {
             r#"{{"watch":{{"id":1,"client":1,"keys":{{"one":"a"}},"streams":[{{"asked":1,"told":[{{"created":{{"at":2,"revision":3}}}},{{"canceled":{{"at":4,"revision":3{end}}}}}]}}]}}}}"#
         )
     };
-    let (ended, denied) = (watch_line(""), watch_line(r#","denied":true"#));
+    let ended = watch_line("");
+    let denied = watch_line(r#","denied":true"#);
     assert_eq!(read(&[header, &ended]).unwrap().watches.len(), 1);
     assert_eq!(read(&[HEADER, &denied]).unwrap().watches.len(), 1);
     let expected = "format version 2 does not support `denied`";

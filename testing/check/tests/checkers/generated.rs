@@ -29,7 +29,8 @@ fn plan(seed: u64) -> Plan {
 
 #[test]
 fn witness_accepts_valid_histories() {
-    let (mut completed, mut unchecked) = (0, 0);
+    let mut completed = 0;
+    let mut unchecked = 0;
     for seed in 0..seeds(2000) {
         let history = generate::good(seed, &plan(seed));
         let findings = witness::check(&history);
@@ -97,7 +98,8 @@ fn generation_is_deterministic() {
 
 #[test]
 fn search_accepts_valid_histories() {
-    let (mut windows, mut undecided) = (0, 0);
+    let mut windows = 0;
+    let mut undecided = 0;
     let limits = Limits {
         steps_max: 4000,
         states_max: 1000,
@@ -165,7 +167,8 @@ fn search_detects_violations_visible_in_values() {
 
 #[test]
 fn search_over_limit_is_undecided_without_false_positives() {
-    let (mut windows, mut undecided) = (0, 0);
+    let mut windows = 0;
+    let mut undecided = 0;
     for seed in 0..seeds(150) {
         let plan = Plan {
             clients: 2 + seed % 30,

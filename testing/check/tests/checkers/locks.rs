@@ -9,7 +9,8 @@ use crate::kinds;
 
 #[test]
 fn valid_lock_histories_pass() {
-    let (mut grants, mut fenced) = (0, 0);
+    let mut grants = 0;
+    let mut fenced = 0;
     for seed in 0..500 {
         let report = check_history(&generate::good_lock(seed, 20 + seed % 200));
         let found = &report.violations;

@@ -12,7 +12,11 @@ use crate::kinds;
 
 #[test]
 fn valid_auth_histories_pass() {
-    let (mut checked, mut denied, mut stale, mut unknown, mut undecided) = (0, 0, 0, 0, 0);
+    let mut checked = 0;
+    let mut denied = 0;
+    let mut stale = 0;
+    let mut unknown = 0;
+    let mut undecided = 0;
     for seed in 0..250 {
         let history = generate::good_auth(seed, 10 + seed % 40);
         let findings = check(&history);

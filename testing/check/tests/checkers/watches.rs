@@ -24,7 +24,9 @@ fn plan(seed: u64) -> Plan {
 
 #[test]
 fn valid_watches_pass() {
-    let (mut events, mut streams, mut progress) = (0, 0, 0);
+    let mut events = 0;
+    let mut streams = 0;
+    let mut progress = 0;
     for seed in 0..1500 {
         let history = generate::good_with_watches(seed, &plan(seed), 5);
         let findings = watch::check(&history);
@@ -138,7 +140,8 @@ fn denied_watch_has_no_compact_revision_or_later_messages() {
         let mut history = generate::bad_watch(1, &plan(1), PlantedWatch::MadeTwice).unwrap();
         let messages = &mut history.watches[0].streams[0].messages;
         let created = messages[0].clone();
-        let (at, revision) = (created.at(), created.revision());
+        let at = created.at();
+        let revision = created.revision();
         *messages = vec![
             created.clone(),
             WatchMessage::Canceled {

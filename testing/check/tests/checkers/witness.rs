@@ -238,7 +238,8 @@ fn lease_does_not_end_early_unless_revoked() {
         "log 4 a",
     ]);
     let mut is_phantom = |until: u64, revoked: Option<u64>| {
-        let (until, revoked) = (Moment(until), revoked.map(Moment));
+        let until = Moment(until);
+        let revoked = revoked.map(Moment);
         history.leases = [(7, Lease::default()), (8, Lease { until, revoked })].into();
         check(&history).violations.has(Kind::Phantom)
     };
@@ -304,7 +305,8 @@ fn keys_only_range_in_txn_reveals_no_value() {
         then: vec![Operation::Range(range)],
         ..Txn::default()
     });
-    let (succeeded, replies) = (true, vec![reply.clone()]);
+    let succeeded = true;
+    let replies = vec![reply.clone()];
     *reply = Reply::Txn { succeeded, replies };
     let findings = check(&history);
     assert!(findings.violations.is_empty(), "{findings:?}");

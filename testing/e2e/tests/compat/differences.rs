@@ -53,7 +53,8 @@ pub(super) fn compare(
     let mut differences = Vec::new();
     let none = Response::none();
     for index in 0..ours.len().max(theirs.len()) {
-        let (ours, theirs) = (ours.get(index), theirs.get(index));
+        let ours = ours.get(index);
+        let theirs = theirs.get(index);
         let Some(response) = ours.or(theirs) else {
             break;
         };
@@ -70,7 +71,8 @@ pub(super) fn compare(
                 let value = fields.get(path).map(String::as_str);
                 value.unwrap_or(ABSENT).to_owned()
             };
-            let (ours, theirs) = (value(ours), value(theirs));
+            let ours = value(ours);
+            let theirs = value(theirs);
             if !response::values_match(path, &ours, &theirs) {
                 differences.push(Difference {
                     case: case.name.clone(),

@@ -39,7 +39,8 @@ pub(super) async fn send(address: &str, line: &str, body: &str, normalizer: &Nor
     let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, request).await else {
         return response::marker("no response");
     };
-    let (status, body) = (response.status().as_u16(), response.body());
+    let status = response.status().as_u16();
+    let body = response.body();
     let mut fields = Fields::from([("http".to_owned(), status.to_string())]);
     if NO_ROUTE.contains(&status) {
         return fields;

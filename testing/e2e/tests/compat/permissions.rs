@@ -174,7 +174,8 @@ impl<'a> Server<'a> {
                 .await;
         }
         let connection = if by_certificate {
-            let (ca, own) = (self.authority.0.pem(), self.authority.issue(caller));
+            let ca = self.authority.0.pem();
+            let own = self.authority.issue(caller);
             let tls = Tls::from_pem(Some(ca.as_bytes()), Some((own.as_bytes(), own.as_bytes())));
             let dial = Arc::new(Http2Dial::new(tls.unwrap()));
             let endpoint = Endpoint::from_shared(format!("http://{}", self.secure)).unwrap();
@@ -195,7 +196,8 @@ impl<'a> Server<'a> {
 
     /// Fills a request with the names, keys and lease of the user `owner`.
     fn request(&self, method: &MethodDescriptor, owner: &str, lease: usize) -> DynamicMessage {
-        let (service, key) = (method.parent_service(), format!("'{owner}/{lease}'"));
+        let service = method.parent_service();
+        let key = format!("'{owner}/{lease}'");
         let fields: Vec<_> = method.input().fields().collect();
         let values = fields.iter().filter_map(|field| {
             let value = match (field.name(), service.name(), method.name()) {
@@ -228,7 +230,8 @@ impl<'a> Server<'a> {
                 .iter()
                 .position(|last| *last == method.name())
         });
-        let (mut matrix, mut lease) = (Matrix::new(), 1000);
+        let mut matrix = Matrix::new();
+        let mut lease = 1000;
         self.run(&[], "Auth.AuthEnable", "").await;
         let mut root = self.log_in("root").await;
         for (caller, by_certificate) in CALLERS.into_iter().flat_map(|it| [(it, false), (it, true)])
@@ -300,11 +303,9 @@ fn hstore_allows_no_more_than_etcd_unless_it_is_listed() {
         Ok(etcd) => etcd,
         Err(error) => return tools::skip("comparison of permissions", &error.to_string()),
     };
-    let (protos, authority, runtime) = (
-        Protos::load(),
-        Authority::new(),
-        hstore_harness::runtime().unwrap(),
-    );
+    let protos = Protos::load();
+    let authority = Authority::new();
+    let runtime = hstore_harness::runtime().unwrap();
     let _guard = runtime.enter();
     let ours = Server::start(
         &tools::under_test("hstore-server"),

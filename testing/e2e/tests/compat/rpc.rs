@@ -63,7 +63,8 @@ impl Stream {
         let (response_tx, responses) = mpsc::unbounded_channel();
         let channel = channel.clone();
         let request = request(ReceiverStream::new(request_rx), metadata);
-        let (path, codec) = (path(&method), codec(&method));
+        let path = path(&method);
+        let codec = codec(&method);
         tokio::spawn(async move {
             let end = async {
                 let mut client = client(&channel).await?;

@@ -166,7 +166,8 @@ impl Run<'_> {
             Action::Drain(stream) => self.drain(index, stream).await,
             Action::Gone(key) => self.await_deletion(index, key).await,
             Action::Http { method, path, body } => {
-                let (line, body) = (format!("{method} {path}"), self.expand(body));
+                let line = format!("{method} {path}");
+                let body = self.expand(body);
                 let fields = http::send(&self.server.address, &line, &body, &self.normalizer).await;
                 self.record(index, &line, fields);
             }

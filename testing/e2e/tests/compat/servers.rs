@@ -91,7 +91,8 @@ pub(super) fn start(oracles: &[Oracle]) -> Vec<Server> {
 /// Starts the given etcd, or else hstore.
 fn spawn(oracle: Option<&Oracle>) -> Server {
     let dir = TempDir::with_prefix("hstore-compat-").unwrap();
-    let (data, addresses) = (dir.path().join("data"), Addresses::take(1, false).unwrap());
+    let data = dir.path().join("data");
+    let addresses = Addresses::take(1, false).unwrap();
     let program = oracle.map_or(under_test("hstore-server"), |oracle| oracle.program.clone());
     let mut command = launch::isolated(program, dir.path());
     let log = dir.path().join("output");

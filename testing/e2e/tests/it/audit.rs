@@ -174,10 +174,8 @@ fn denials_name_their_subject_but_no_value() {
     call(&node, "", "KV/Put", "key: 'k' lease: 7").unwrap();
     node.enable_auth();
     let token = authenticate(&node.address(), "app", "app").unwrap();
-    let (range, lease) = (
-        json!({ "key": "a", "range_end": "b" }),
-        json!({ "ID": "7" }),
-    );
+    let range = json!({ "key": "a", "range_end": "b" });
+    let lease = json!({ "ID": "7" });
     let put = "success { request_put { key: 'k' value: 'secret' } }";
     let campaign = format!("name: 'e' lease: 7 value: '{}'", "secret".repeat(1000));
     let compares = "compare { key: 'k' value: 'secret' } ".repeat(40);
@@ -499,7 +497,8 @@ fn result_of_an_abandoned_change_is_recorded_under_the_key_that_it_read() {
     let world = World::new();
     let nodes = world.cluster(2, "");
     let leader = await_leader(&nodes);
-    let (node, follower) = (&nodes[leader], &nodes[1 - leader]);
+    let node = &nodes[leader];
+    let follower = &nodes[1 - leader];
     audit_reads(node);
     node.put("s/db", "hunter2");
     let change = |key: &str| {

@@ -104,10 +104,8 @@ fn apply_changes_only_what_differs_from_the_file() {
         );
         node.cli(format!("--user root:{password} auth apply users"))
     };
-    let (first, second) = (
-        r#"{"access": "both", "prefix": "a/"}"#,
-        r#"{"access": "both", "key": "b"}"#,
-    );
+    let first = r#"{"access": "both", "prefix": "a/"}"#;
+    let second = r#"{"access": "both", "key": "b"}"#;
     let web = r#""web": {"roles": ["web"], "password_file": "web"}"#;
     world.file("root", b"new\n");
     world.file("web", b"one");
@@ -309,7 +307,9 @@ fn join_requires_root_and_new_node_enforces_permissions() {
 
 #[test]
 fn lagging_follower_admits_a_watch_that_was_just_permitted() {
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let nodes = world.proxied_cluster(&runtime, &mut proxy, "");
     nodes[0].enable_auth();
     let address = nodes[2].address();

@@ -13,7 +13,8 @@ pub(crate) const SMALL_LOG: &str = "--snapshot-log-bytes 1MiB";
 
 /// Writes until all `nodes` have purged their logs beyond `index`.
 pub(crate) fn purge_beyond(nodes: &[Node], index: u64) {
-    let (value, mut kv) = (Bytes::from(vec![b'v'; 1 << 20]), nodes[0].kv());
+    let value = Bytes::from(vec![b'v'; 1 << 20]);
+    let mut kv = nodes[0].kv();
     // Few enough keys to fit in one range response.
     let mut keys = (0..40).cycle();
     let purged = poll("the logs are purged", Duration::from_mins(2), || {
@@ -153,7 +154,9 @@ fn a_member_whose_join_was_interrupted_starts_without_the_join_host() {
 
 #[test]
 fn promoted_node_serves_although_its_join_host_never_confirms_it() {
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let addresses = world.reserve("n1", || Addresses::take(1, true).unwrap());
     let added = runtime.block_on(async { proxy.add_node(1, &addresses) });
     added.unwrap();

@@ -28,7 +28,8 @@ fn add_function(world: &World, node: &Node, name: &str, source: &str) {
 }
 
 fn user_function(name: &str) -> Function {
-    let (name, argument) = (name.to_owned(), "".into());
+    let name = name.to_owned();
+    let argument = "".into();
     Function::User { name, argument }
 }
 
@@ -117,7 +118,9 @@ fn assert_exact_count_across_leader_kills(function: &Function) {
 
 #[test]
 fn built_in_increments_are_exact_across_leader_kills() {
-    let (delta, min, max) = (1, None, None);
+    let delta = 1;
+    let min = None;
+    let max = None;
     assert_exact_count_across_leader_kills(&Function::Increment { delta, min, max });
 }
 
@@ -158,7 +161,8 @@ fn ttl_of_a_function_call_ends_although_the_call_is_repeated() {
     let world = World::new();
     let node = world.start("n1", "");
     add_function(&world, &node, "count", COUNTER);
-    let (headers, body) = (["Idempotency-Key: once"], r#"{"function":"count","ttl":2}"#);
+    let headers = ["Idempotency-Key: once"];
+    let body = r#"{"function":"count","ttl":2}"#;
     wait_for("the key expires", || {
         let (status, response) = http_with(&node.address(), "POST /change/n", &headers, body);
         status == 200

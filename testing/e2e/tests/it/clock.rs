@@ -40,7 +40,8 @@ pub(crate) fn shift(world: &World, seconds: i64) {
 
 #[test]
 fn member_in_the_wrong_time_zone_joins_and_is_reported() {
-    let (world, metrics) = (World::new(), closed_address());
+    let world = World::new();
+    let metrics = closed_address();
     let library = require!(compile_shim(world.dir()));
     world.file("secret", &[b's'; 32]);
     let mut first = world.start(
@@ -127,7 +128,8 @@ fn self_signed_certificate_of_a_wrong_clock_is_valid_after_a_restart() {
 
 #[test]
 fn supplied_certificate_that_is_not_yet_valid_is_reported() {
-    let (world, metrics) = (World::new(), closed_address());
+    let world = World::new();
+    let metrics = closed_address();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.not_before = rcgen::date_time_ymd(2200, 1, 1);

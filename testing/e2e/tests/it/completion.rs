@@ -16,10 +16,13 @@ const PRESS_TAB: &str = r#"
 #[test]
 fn bash_completes_nodes_and_settings_of_both_programs() {
     require!(probe("bash --version"));
-    let (world, remote) = (World::new(), World::new());
+    let world = World::new();
+    let remote = World::new();
     world.start("stopped", "").stop();
-    let (_nodes, far) = (world.cluster(2, ""), remote.start("far", ""));
-    let (server, cli) = (server_binary(), cli_binary());
+    let _nodes = world.cluster(2, "");
+    let far = remote.start("far", "");
+    let server = server_binary();
+    let cli = cli_binary();
     for (program, line, expected) in [
         (&server, "restart ", "n1 n2 stopped"),
         (&server, "--json stop n1 --timeout 5s n", "n1 n2"),

@@ -126,7 +126,8 @@ fn retention_deletes_only_expired_objects_of_its_own_cluster() {
     });
     let last = last.expect("a stop finishes archiving");
     fs::remove_dir_all(&node.data).unwrap();
-    let (cluster, data) = (&node.record().cluster_id, node.data.display());
+    let cluster = &node.record().cluster_id;
+    let data = node.data.display();
     let restore = format!("restore backup --source-cluster {cluster} --name own --data {data}");
     world.server(restore).ok();
     node.restart();

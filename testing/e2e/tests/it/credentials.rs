@@ -44,7 +44,8 @@ fn issue(world: &World, dir: &str, flags: &str) -> String {
 fn revoking_a_certificate_ends_its_password_and_its_streams_and_spares_others() {
     let world = World::new();
     let mut node = world.start("n1", "--tls");
-    let (leaked, kept) = (issue(&world, "leaked", ""), issue(&world, "kept", ""));
+    let leaked = issue(&world, "leaked", "");
+    let kept = issue(&world, "kept", "");
     assert_eq!(write_as(&world, &node, "leaked"), [0, 0]);
     let [mut first, mut second] = commands(&world, &node, "app", "leaked", "watch k --rev 1");
     let mut watches = [
@@ -131,10 +132,8 @@ fn rotation_ends_login_tokens_and_leaves_authentication_on() {
     let mut enable = world.command(server_binary(), "tls enable");
     world.run(enable.env("HSTORE_USER", "root:root")).ok();
     let status = || {
-        let (header, url) = (
-            format!("authorization:{plaintext_token}"),
-            format!("https://{}/keys?prefix=app/", node.address()),
-        );
+        let header = format!("authorization:{plaintext_token}");
+        let url = format!("https://{}/keys?prefix=app/", node.address());
         world
             .run(&mut world.command(
                 "curl",
@@ -308,7 +307,8 @@ fn member_of_a_tls_cluster_gets_no_password_in_plaintext() {
 #[test]
 fn unusable_revocation_list_refuses_clients_and_is_reported() {
     let world = World::new();
-    let (authority, metrics) = (Authority::new(&world, "ca"), closed_address());
+    let authority = Authority::new(&world, "ca");
+    let metrics = closed_address();
     authority.sign(&world, "root", &["127.0.0.1"], false);
     let list = authority.revocation_list(&[]);
     world.file("crl.pem", list.as_bytes());
@@ -363,7 +363,8 @@ fn stream_other_than_a_watch_ends_with_its_token() {
     let token = authenticate(&node.address(), "root", "root").unwrap();
     let ended = runtime().block_on(async {
         let channel = endpoint(&node.address()).connect_lazy();
-        let (path, name) = ("/v3electionpb.Election/Observe", "\n\x01e");
+        let path = "/v3electionpb.Election/Observe";
+        let name = "\n\x01e";
         let mut stream = open(channel, path, ("token", &token), name.into()).await?;
         tokio::time::timeout(TIMEOUT, stream.message())
             .await
@@ -374,7 +375,8 @@ fn stream_other_than_a_watch_ends_with_its_token() {
 
 #[test]
 fn last_credentials_of_a_user_are_reported_before_and_after_they_expire() {
-    let (world, metrics) = (World::new(), closed_address());
+    let world = World::new();
+    let metrics = closed_address();
     let library = require!(hstore_harness::clock::compile_shim(world.dir()));
     let shifted = |days: i64| {
         crate::clock::shifted(

@@ -85,14 +85,16 @@ fn full_node_refuses_clients_but_serves_health_checks_and_administration() {
 
 #[test]
 fn silent_connections_stay_within_the_share_of_each_port() {
-    let (world, metrics) = (World::new(), closed_address());
+    let world = World::new();
+    let metrics = closed_address();
     let node = launch_limited(
         &world,
         256,
         &format!("--listen-metrics-urls http://{metrics}"),
     )
     .ready();
-    let (address, peer) = (node.address(), world.addresses("n1").peer.to_string());
+    let address = node.address();
+    let peer = world.addresses("n1").peer.to_string();
     let _watches = watch_until_refused(&address).unwrap();
     let ports = [(&peer, 70), (&metrics, 20), (&address, 40)];
     let targets = ports

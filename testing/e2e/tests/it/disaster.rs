@@ -85,7 +85,8 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
     fs::remove_dir_all(world.data("n3").join("store")).unwrap();
 
     let before = files(&world.data("n3"));
-    let (behind, ahead) = (dry_run(&world, "n2"), dry_run(&world, "n3"));
+    let behind = dry_run(&world, "n2");
+    let ahead = dry_run(&world, "n3");
     assert!(behind["last_index"].as_u64() < ahead["last_index"].as_u64());
     assert!(ahead["last_term"].as_u64() > Some(0));
     assert_eq!(ahead["last_revision"], revision);
@@ -141,7 +142,8 @@ fn snapshot_log_and_store_replace_each_other() {
         snapshot_file(&node.data).is_some()
     });
     node.stop();
-    let (wal, aside) = (world.data("n1").join("wal"), world.path("wal"));
+    let wal = world.data("n1").join("wal");
+    let aside = world.path("wal");
     let without_log = || {
         fs::rename(&wal, &aside).unwrap();
         fs::create_dir(&wal).unwrap();
@@ -235,7 +237,8 @@ fn recovery_that_is_killed_at_any_rename_can_be_rerun() {
     let mut node = world.start("n1", "");
     let revision = node.put("a", "1");
     node.kill();
-    let (data, ready) = (world.data("n1"), world.data("n1").join("recover.ready"));
+    let data = world.data("n1");
+    let ready = world.data("n1").join("recover.ready");
     let wal = files(&data.join("wal"));
     let kill_at = |rename: u32| {
         // With --seccomp-bpf, strace does not deliver the signal.

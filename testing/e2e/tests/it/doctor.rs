@@ -209,7 +209,8 @@ fn lagging_node_is_reported() {
     // Write sequentially, because concurrent writes share one log entry. Use large values, so that
     // each `recvfrom` returns few entries. Pause the node meanwhile, so that it lags however slow
     // the others are.
-    let (value, mut kv) = (noise(3, 32 * 1024), nodes[0].kv());
+    let value = noise(3, 32 * 1024);
+    let mut kv = nodes[0].kv();
     let (message, help, code) = poll("lag of n3", 4 * DETECT_TIMEOUT, || {
         slow.pause(true);
         for _ in 0..1_500 {

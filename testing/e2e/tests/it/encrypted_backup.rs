@@ -32,7 +32,8 @@ fn backup_role_can_only_save_encrypted_snapshots() {
     require!(probe("age-keygen --version"));
     let world = World::new();
     let node = world.start("n1", "");
-    let (public, _other) = (generate_key(&world, "key"), generate_key(&world, "other"));
+    let public = generate_key(&world, "key");
+    let _other = generate_key(&world, "other");
     node.put("k", SECRET);
     node.cli(format!("config set backup-recipients {public}"))
         .ok();
@@ -71,11 +72,9 @@ fn encrypted_archive_continues_after_a_leader_change_and_needs_only_the_newest_k
     require!(probe("age-keygen --version"));
     let world = World::new();
     let mut nodes = world.cluster(3, "");
-    let (old, new, backup) = (
-        generate_key(&world, "old"),
-        generate_key(&world, "new"),
-        world.path("backup"),
-    );
+    let old = generate_key(&world, "old");
+    let new = generate_key(&world, "new");
+    let backup = world.path("backup");
     nodes[0]
         .cli(format!("config set backup-recipients {old}"))
         .ok();
@@ -130,7 +129,8 @@ fn encrypted_archive_continues_after_a_leader_change_and_needs_only_the_newest_k
 #[test]
 fn backups_lack_the_signing_key() {
     let world = World::new();
-    let (mut node, backup) = (world.start("n1", ""), world.path("backup"));
+    let mut node = world.start("n1", "");
+    let backup = world.path("backup");
     node.cli(format!("config set backup {}", backup.display()))
         .ok();
     await_current(&node);

@@ -12,7 +12,8 @@ fn secret_yields_an_administrator_certificate_without_the_ca_key() {
     let world = World::new();
     world.file("secret", SECRET);
     let node = world.start("n1", "--secret-file secret");
-    let (host, before) = (node.address(), node.cli("auth status").ok());
+    let host = node.address();
+    let before = node.cli("auth status").ok();
     let enroll = format!("enroll {host} --secret-file secret --dir job");
     assert_contains(&world.server(enroll.clone()).ok(), "--cert job/admin.pem");
     assert_eq!(node.cli("auth status").ok(), before);

@@ -18,7 +18,8 @@ fn random_text(len: usize) -> String {
 
 /// Returns the files with the start or the end of `value`.
 fn files_with(node: &Node, value: &str) -> String {
-    let (start, end) = (&value[..16], &value[value.len() - 16..]);
+    let start = &value[..16];
+    let end = &value[value.len() - 16..];
     // The node may remove a file meanwhile, so errors are ignored.
     let mut grep = Command::new("grep");
     grep.args(["-rlsFa", "-e", start, "-e", end])
@@ -67,7 +68,8 @@ fn erased_values_are_in_no_file_while_writes_continue() {
     let is_done = AtomicBool::new(false);
     let (output, writes) = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            let (mut kv, mut writes) = (Kv::connect(&address), 0);
+            let mut kv = Kv::connect(&address);
+            let mut writes = 0;
             while !is_done.load(Ordering::Relaxed) {
                 kv.put(format!("load{writes}"), "value").unwrap();
                 writes += 1;

@@ -161,10 +161,8 @@ fn srv_records_form_a_cluster_whose_members_keep_their_names() {
     let records = ["a", "b", "late"]
         .map(|name| format!("--srv-host=_etcd-server-ssl-x._tcp.db.test,{name}.test,2380"));
     let dns = network.serve_dns(&records.join(" "));
-    let (tls, [a, b]) = (
-        with_peer_tls(&hosts[0].world, &["a.test", "b.test"]),
-        &hosts,
-    );
+    let tls = with_peer_tls(&hosts[0].world, &["a.test", "b.test"]);
+    let [a, b] = &hosts;
     let flags = |host: &Host| {
         format!(
             "{tls} --name n{0} --initial-advertise-peer-urls https://{0}:2380 --discovery-srv db.test \

@@ -232,7 +232,8 @@ fn token_in_use_on_one_node_is_not_idle_for_forwarded_requests() {
     let logs = format!("GET /cluster/nodes/{}/logs", nodes[1].record().node_id);
     nodes[0].enable_auth();
     let token = authenticate(&nodes[0].address(), "root", "root").unwrap();
-    let (header, issued_at) = (format!("authorization: Bearer {token}"), Instant::now());
+    let header = format!("authorization: Bearer {token}");
+    let issued_at = Instant::now();
     let status =
         |node: usize, request: &str| http_with(&nodes[node].address(), request, &[&header], "").0;
     wait_for("the token is idle on the second node", || {

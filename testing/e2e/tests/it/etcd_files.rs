@@ -35,7 +35,9 @@ impl Release {
 
     fn v3_5() -> anyhow::Result<Release> {
         let [server, ctl, utl] = ["etcd", "etcdctl", "etcdutl"].map(|p| tools::find("etcd", p));
-        let (server, ctl, utl) = (server?, ctl?, utl?);
+        let server = server?;
+        let ctl = ctl?;
+        let utl = utl?;
         Ok(Release { server, ctl, utl })
     }
 

@@ -35,7 +35,10 @@ impl Pair {
 
     /// Starts member `n`, and waits until its port is open. `flags` override the usual ones.
     fn start(&self, n: usize, flags: &str) -> Process {
-        let (name, url, client, [a, b]) = (NAMES[n], &self.urls[n], self.client(n), &self.urls);
+        let name = NAMES[n];
+        let url = &self.urls[n];
+        let client = self.client(n);
+        let [a, b] = &self.urls;
         let flags = format!(
             "--name {name} --data-dir data-{name} --listen-client-urls http://{client} \
              --listen-peer-urls {url} --initial-advertise-peer-urls {url} \
@@ -221,7 +224,8 @@ fn peer_that_is_listed_with_https_is_never_dialed_in_plaintext() {
     for flags in [CERTIFICATE, ""] {
         let listener = TcpListener::bind(pair.world.addresses("b").peer).unwrap();
         listener.set_nonblocking(true).unwrap();
-        let (a, mut received) = (pair.start(0, flags), 0);
+        let a = pair.start(0, flags);
+        let mut received = 0;
         wait_for("the peer is reported", || {
             let is_reported = a.output().contains("peer is unreachable");
             while let Ok((mut stream, _)) = listener.accept() {

@@ -21,7 +21,8 @@ pub(crate) fn etcd(world: &World, name: &str, scheme: &str, flags: &str) -> Comm
         std::os::unix::fs::symlink(server_binary(), &link).unwrap();
     }
     let addresses = world.addresses(name);
-    let (client, peer) = (addresses.client, addresses.peer);
+    let client = addresses.client;
+    let peer = addresses.peer;
     let flags = format!(
         "--data-dir data-{name} --listen-peer-urls {scheme}://{peer} {flags} \
          --listen-client-urls {scheme}://{client} --advertise-client-urls {scheme}://{client}"

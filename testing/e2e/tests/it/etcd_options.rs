@@ -145,7 +145,8 @@ fn wildcard_serves_both_families_and_plaintext_only_with_an_http_url() {
     let world = World::new();
     require!(std::net::TcpListener::bind("[::]:0").map_err(anyhow::Error::from));
     let port = hstore_links::take_port(&[std::net::Ipv4Addr::UNSPECIFIED]).unwrap();
-    let (any, tls_only) = (format!("0.0.0.0:{port}"), client(&world, "b"));
+    let any = format!("0.0.0.0:{port}");
+    let tls_only = client(&world, "b");
     let flags = format!(
         "--auto-tls --listen-client-urls https://{any},http://{any},https://{tls_only} \
          --advertise-client-urls https://127.0.0.1:0"
@@ -209,7 +210,8 @@ fn json_web_tokens_are_interchangeable_with_those_of_etcd() {
             "http",
         );
         let mut oracle = world.spawn(&method[..5], &mut command);
-        let ((_node, ours), theirs) = (start(&world, &flag), client(&world, "e"));
+        let (_node, ours) = start(&world, &flag);
+        let theirs = client(&world, "e");
         oracle.await_output(READY);
         if let Some(token) = &previous {
             assert_eq!(post(&ours, "kv/put", token, KEY).0, 401, "{method}");
@@ -355,7 +357,8 @@ fn common_name_is_the_user_in_any_encoding_but_not_for_any_origin() {
         fs::read(world.path(&format!("{mask}.pem"))).unwrap()
     });
     world.file("trusted.pem", &trusted.concat());
-    let (plain, tls) = (client(&world, "a"), client(&world, "b"));
+    let plain = client(&world, "a");
+    let tls = client(&world, "b");
     let _node = start(
         &world,
         &format!(

@@ -9,7 +9,8 @@ fn etcdctl_puts_gets_deletes_and_runs_transactions() {
     require!(probe(ETCDCTL));
     let world = World::new();
     let nodes = world.cluster(3, "");
-    let (all, one) = (&host_list(&nodes), &nodes[2].address());
+    let all = &host_list(&nodes);
+    let one = &nodes[2].address();
     let run = |endpoints, line: &str| world.etcdctl(endpoints, line);
     assert_eq!(run(all, "put foo bar").ok(), "OK\n");
     assert_eq!(run(one, "get foo").ok(), "foo\nbar\n");

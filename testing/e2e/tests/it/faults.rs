@@ -26,10 +26,8 @@ fn fill(node: &Node, count: usize) -> BTreeMap<Bytes, Bytes> {
     let mut kv = node.kv();
     (0..count)
         .map(|n| {
-            let (key, value) = (
-                Bytes::from(format!("k/{n:05}")),
-                Bytes::from(format!("value {n}")),
-            );
+            let key = Bytes::from(format!("k/{n:05}"));
+            let value = Bytes::from(format!("value {n}"));
             kv.put(key.clone(), value.clone()).unwrap();
             (key, value)
         })
@@ -121,7 +119,8 @@ fn failed_sync_stops_the_node_without_data_loss() {
         let mut kv = Kv::connect(&address);
         let mut n = 0;
         while !node.process.has_exited() {
-            let (key, value) = (Bytes::from(format!("e/{n}")), Bytes::from(format!("{n}")));
+            let key = Bytes::from(format!("e/{n}"));
+            let value = Bytes::from(format!("{n}"));
             match kv.put_within(key.clone(), value.clone(), Duration::from_secs(2)) {
                 Ok(_) => drop(expected.insert(key, value)),
                 Err(_) => std::thread::sleep(Duration::from_millis(20)),
@@ -151,7 +150,8 @@ fn torn_wal_tail_is_truncated_without_data_loss() {
     let end = *starts.last().unwrap();
     // A partially written record, as left by a crash.
     let torn = {
-        let (from, to) = (starts[starts.len() - 2], end);
+        let from = starts[starts.len() - 2];
+        let to = end;
         let mut half = original[from..from + (to - from) / 2].to_vec();
         half[16..20].copy_from_slice(&(end as u32).to_le_bytes());
         half

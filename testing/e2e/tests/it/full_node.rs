@@ -188,7 +188,8 @@ fn stalled_streams_do_not_block_another_connection_of_their_user() {
                 .initial_connection_window_size(window)
                 .connect_lazy()
         };
-        let (grpc, rest) = (connect(65_535), connect(2_000_000));
+        let grpc = connect(65_535);
+        let rest = connect(2_000_000);
         let _unread = future::try_join_all((0..20).map(|_| list(grpc.clone()))).await?;
         let _unread = future::join_all((0..20).map(|_| get(rest.clone()))).await;
         let responses = list(endpoint(&address).connect_lazy()).await?;

@@ -83,7 +83,8 @@ impl Key {
 
     /// Applies the function and returns the response of its query, or the rejection.
     fn change(&mut self, ms: u64, argument: impl AsRef<[u8]>) -> Result<String, String> {
-        let (module, old) = (&self.module, self.value.as_deref());
+        let module = &self.module;
+        let old = self.value.as_deref();
         let new = module.change(old, argument.as_ref(), &at(ms));
         let new = new.map_err(|failure| {
             assert_eq!(failure.reason(), "rejected", "{failure}");

@@ -20,11 +20,9 @@ use crate::harness::{
 
 #[test]
 fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority() {
-    let (world, runtime, mut proxy) = (
-        World::with_default_failover(),
-        Runtime::new().unwrap(),
-        Proxy::new(),
-    );
+    let world = World::with_default_failover();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let mut nodes = world.proxied_cluster(&runtime, &mut proxy, FEW_CONNECTIONS);
     let leader = await_leader(&nodes);
     proxy
@@ -55,7 +53,9 @@ fn an_isolated_leader_reports_no_quorum_and_tools_use_the_view_of_the_majority()
 
 #[test]
 fn a_node_that_no_peer_can_reach_is_unhealthy_at_once() {
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let mut addresses = Addresses::take(1, true).unwrap();
     addresses.client_told = addresses.client;
     world.reserve("n1", || addresses);
@@ -100,7 +100,8 @@ fn a_leader_with_a_hung_disk_hands_over_and_reports_why() {
             && nodes.iter().any(Node::is_leader)
             && metric(&hung, "hstore_disk_unhealthy") == 1
     });
-    let (reason, address) = ("unhealthy disk: WAL syncs have", hung.address());
+    let reason = "unhealthy disk: WAL syncs have";
+    let address = hung.address();
     let get = |path: &str| http(&address, &format!("GET {path}"), "");
     hung.process.await_output(reason);
     for (status, body) in [get("/health"), get("/readyz")] {
@@ -241,10 +242,8 @@ async fn accepted_with_hasleader(address: &str) -> [(&'static str, bool); 5] {
     }
     let channel = endpoint(address).connect().await.unwrap();
     let mut kv = KvClient::new(channel.clone());
-    let (mut watches, mut maintenance) = (
-        WatchClient::new(channel.clone()),
-        MaintenanceClient::new(channel),
-    );
+    let mut watches = WatchClient::new(channel.clone());
+    let mut maintenance = MaintenanceClient::new(channel);
     let put = |bytes| {
         request(PutRequest {
             key: "k".into(),

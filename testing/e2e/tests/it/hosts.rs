@@ -43,7 +43,8 @@ fn three_commands_give_an_encrypted_cluster_that_survives_any_kill() {
     for (index, command) in [START, &join, &join].into_iter().enumerate() {
         await_cluster(&hosts[index], 3);
         nodes[index].kill();
-        let (writer, reader) = (&hosts[(index + 1) % 3], &hosts[(index + 2) % 3]);
+        let writer = &hosts[(index + 1) % 3];
+        let reader = &hosts[(index + 2) % 3];
         let value = format!("{VALUE}-{index}");
         // A write that is in flight to a killed leader has an unknown outcome.
         until("the survivors accept a write", || {
@@ -141,7 +142,8 @@ fn wrong_expired_and_missing_tokens_are_explained() {
         let created = created.json();
         ["token", "id"].map(|field| created[field].as_str().unwrap().to_owned())
     };
-    let ([expired, expired_id], [revoked, revoked_id]) = (create("1s"), create("1h"));
+    let [expired, expired_id] = create("1s");
+    let [revoked, revoked_id] = create("1h");
     a.server(format!("token revoke {revoked_id}")).ok();
     until("the token expires", || {
         (!a.server("token list").ok().contains(&expired_id)).then_some(())

@@ -43,7 +43,8 @@ fn mutate(kv: &mut Kv, n: u64) {
 /// Spawns a thread that writes until the returned flag is set.
 fn spawn_writer(etcd: &Etcd) -> (Arc<AtomicBool>, JoinHandle<u64>) {
     let stop = Arc::new(AtomicBool::new(false));
-    let (stopped, address) = (stop.clone(), etcd.address.clone());
+    let stopped = stop.clone();
+    let address = etcd.address.clone();
     let thread = std::thread::spawn(move || {
         let mut kv = Kv::connect(&address);
         let mut n = 0;

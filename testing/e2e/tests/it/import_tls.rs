@@ -109,10 +109,8 @@ fn import_over_tls_verifies_the_server_certificate() {
     let etcd = Etcd::spawn(&world, "source", "https", flags);
     let (_host, port) = etcd.address.split_once(':').unwrap();
     let by_name = format!("localhost:{port}");
-    let (dns_url, ip_url) = (
-        format!("https://{by_name}"),
-        format!("https://{}", etcd.address),
-    );
+    let dns_url = format!("https://{by_name}");
+    let ip_url = format!("https://{}", etcd.address);
     let trust = "--cacert ours.pem";
     await_ready(&world, &dns_url, trust);
     for n in 0..20 {

@@ -207,7 +207,8 @@ fn watch_runs_its_command_for_every_change_in_order_across_a_failover() {
             watch.await_output("k5");
             nodes[0].kill();
         }
-        let (key, value) = (format!("k{n}$(exit)"), "v".repeat(n * 8000));
+        let key = format!("k{n}$(exit)");
+        let value = "v".repeat(n * 8000);
         nodes[1]
             .cli_with_input(&["--timeout=40s", "set", &key, "-"], &value)
             .ok();

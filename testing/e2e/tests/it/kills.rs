@@ -126,7 +126,8 @@ fn write_retried_during_failover_is_applied_once() {
     let stop = Arc::new(AtomicBool::new(false));
     let counters: Vec<_> = (0..3)
         .map(|n| {
-            let (addresses, stop) = (addresses.clone(), Arc::clone(&stop));
+            let addresses = addresses.clone();
+            let stop = Arc::clone(&stop);
             std::thread::spawn(move || increment_loop(n, &addresses, &stop))
         })
         .collect();
@@ -165,7 +166,8 @@ fn increment_loop(number: usize, addresses: &[String], stop: &AtomicBool) -> (u6
             .with_timeout(TIMEOUT)
             .wait_for_ready();
         client.start_at(number);
-        let (mut succeeded, mut unknown) = (0, 0);
+        let mut succeeded = 0;
+        let mut unknown = 0;
         while !stop.load(Ordering::SeqCst) {
             let current = match client.get("counter", Read::default()).await {
                 Ok(response) => response.value,

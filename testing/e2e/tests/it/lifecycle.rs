@@ -57,7 +57,8 @@ fn start_and_two_joins_form_three_voters() {
 #[test]
 fn foreground_start_prints_the_banner_to_stdout() {
     let world = World::new();
-    let (stdout, addresses) = (world.path("n1.out"), world.addresses("n1"));
+    let stdout = world.path("n1.out");
+    let addresses = world.addresses("n1");
     let mut command = world.command(server_binary(), "start");
     hstore_harness::launch::hstore(&mut command, "n1", &world.data("n1"), &addresses);
     command.stdout(fs::File::create(&stdout).unwrap());

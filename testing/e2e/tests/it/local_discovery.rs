@@ -37,7 +37,9 @@ fn secure_node_is_found_under_cron_and_after_a_logout() {
         ("chown 1 .", false),
     ] {
         let host = require!(Host::isolated());
-        let (world, server, cli) = (&host.world, server_binary(), cli_binary());
+        let world = &host.world;
+        let server = server_binary();
+        let cli = cli_binary();
         host.shell(&format!("{LOG_IN}; {setup}"));
         let mut node = world.spawn("node", &mut in_session(&host, &server, "start --tls"));
         node.await_output("cluster id");
@@ -68,7 +70,8 @@ fn node_with_only_a_session_record_is_found_under_cron() {
 #[test]
 fn hosts_that_share_a_home_directory_see_only_their_own_nodes() {
     let host = require!(Host::isolated());
-    let (world, server) = (&host.world, server_binary());
+    let world = &host.world;
+    let server = server_binary();
     host.shell(LOG_IN);
     let mut node = world.spawn("node", &mut in_session(&host, &server, "start"));
     node.await_output("cluster id");

@@ -117,7 +117,8 @@ fn closed_pipe_costs_only_lines_and_its_next_reader_learns_how_many() {
 
 #[test]
 fn log_at_the_limit_on_file_sizes_costs_only_lines() {
-    let (world, limit) = (World::new(), 1 << 30);
+    let world = World::new();
+    let limit = 1 << 30;
     let log = File::create(world.path("log")).unwrap();
     log.set_len(limit).unwrap();
     let script = format!(r#"exec prlimit --fsize={limit} "$0" "$@" >>log 2>&1"#);

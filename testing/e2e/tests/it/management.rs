@@ -19,7 +19,8 @@ impl Drop for Cleanup<'_> {
 
 #[test]
 fn current_context_never_selects_a_cluster_to_change() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let mut remote = world.start("n1", "--tls --cluster prod");
     let dir = laptop.path("alice");
     world
@@ -100,7 +101,8 @@ fn records_of_earlier_clusters_do_not_hide_the_current_one() {
 
 #[test]
 fn name_refers_to_the_member_that_replaced_a_local_node() {
-    let (world, other) = (World::new(), World::new());
+    let world = World::new();
+    let other = World::new();
     let mut nodes = world.cluster(3, "");
     nodes[2].stop();
     world.server("remove n3 --yes").ok();
@@ -150,7 +152,8 @@ fn restart_all_starts_stopped_nodes_before_it_restarts_running_ones() {
 fn commands_wait_for_a_hung_node_and_then_name_the_remedy() {
     // With TLS, the handshake already fails, so the node counts as unreachable.
     concurrently(&[("", 7), ("--tls", 5)], |&(flags, code)| {
-        let (world, laptop) = (World::new(), World::new());
+        let world = World::new();
+        let laptop = World::new();
         let _cleanup = Cleanup(&world);
         let node = world.start("n1", flags);
         let mut target = format!("-h {} --timeout 6s", node.address());
@@ -197,7 +200,8 @@ fn next_host_is_tried_while_the_first_one_hangs() {
 
 #[test]
 fn logs_follow_a_restart_and_outlast_a_background_node() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let _cleanup = Cleanup(&world);
     let mut node = world.start("n1", "");
     let follow = format!("logs -f -h {}", node.address());

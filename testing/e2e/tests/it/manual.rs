@@ -148,7 +148,8 @@ fn follow(page: &str, text: &str, mut run: impl FnMut(&str) -> (bool, String)) {
         let must_fail = shown.contains("error[") || shown.contains("problem[");
         let expected = normalize(shown);
         let expected: Vec<_> = expected.lines().collect();
-        let (mut succeeded, mut output) = (false, String::new());
+        let mut succeeded = false;
+        let mut output = String::new();
         let matched = poll("the output matches", TIMEOUT, || {
             (succeeded, output) = run(command);
             let matches = succeeded != must_fail
@@ -176,12 +177,14 @@ fn tutorial_works_without_root_or_outside_programs() {
     });
 
     let mut shell = Shell::start(&world, world.command("sh", ""));
-    let (first, mut unstarted) = (nodes[0].client.to_string(), nodes.iter());
+    let first = nodes[0].client.to_string();
+    let mut unstarted = nodes.iter();
     follow(TUTORIAL, &text, |command| {
         match command.split(' ').collect::<Vec<_>>()[..] {
             ["hstore-server", "start" | "join", ..] => {
                 let node = unstarted.next().unwrap();
-                let (client, peer) = (node.client, node.peer);
+                let client = node.client;
+                let peer = node.peer;
                 shell.run(&format!("{command} --listen {client} --peer-listen {peer}"))
             }
             ["curl", "-s", url] => {

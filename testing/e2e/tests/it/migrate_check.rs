@@ -18,7 +18,8 @@ fn flags(world: &World, scheme: &str, names: &[&str], name: &str) -> String {
         .iter()
         .map(|it| format!("{it}={}", peer(it)))
         .collect();
-    let (peer, url) = (peer(name), format!("{scheme}://{}", client(world, name)));
+    let peer = peer(name);
+    let url = format!("{scheme}://{}", client(world, name));
     format!(
         "--name={name} --data-dir=data-{name} --listen-peer-urls={peer} \
          --initial-advertise-peer-urls={peer} --listen-client-urls={url} \
@@ -76,12 +77,14 @@ fn step_sizes(report: &Value) -> Vec<usize> {
 #[test]
 fn cluster_is_ready_until_a_member_is_down_or_diverges() {
     require!(probe(ETCDCTL));
-    let (program, world) = (require!(tools::find("etcd", "etcd")), World::new());
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
     let names = ["a", "b", "c", "d"];
     let flags = |name| flags(&world, "http", &names, name);
     let [_a, _b, _c, d] = names.map(|name| start(&world, &program, name, &flags(name)));
     let [.., revision] = ["d", "c", "b", "a"].map(|name| put(&world, name, "original"));
-    let (url, own) = (client(&world, "a"), format!("-- {}", flags("a")));
+    let url = client(&world, "a");
+    let own = format!("-- {}", flags("a"));
     let learner = world.addresses("e").peer;
     world
         .etcdctl(
@@ -97,7 +100,9 @@ fn cluster_is_ready_until_a_member_is_down_or_diverges() {
             .take()
     };
 
-    let (before, report, after) = (status("a"), ready(&world, &own), status("a"));
+    let before = status("a");
+    let report = ready(&world, &own);
+    let after = status("a");
     assert_reports(&report, "ok", "hashes", "4 voters agree");
     assert_reports(&report, "unchecked", "hashes", "learner");
     assert_eq!(report["rehearsal"]["revision"], revision);
@@ -148,7 +153,8 @@ fn cluster_is_ready_until_a_member_is_down_or_diverges() {
 
 #[test]
 fn distant_member_is_replaced_last_and_slow_links_lengthen_the_estimate() {
-    let (program, world) = (require!(tools::find("etcd", "etcd")), World::new());
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
     let names = ["a", "b", "c"];
     let _members =
         names.map(|name| start(&world, &program, name, &flags(&world, "http", &names, name)));
@@ -165,7 +171,8 @@ fn distant_member_is_replaced_last_and_slow_links_lengthen_the_estimate() {
 
     // The check runs beside the member that would be first, and reaches the others over slow links.
     let local = member(&report, 0);
-    let (runtime, mut proxy) = (tokio::runtime::Runtime::new().unwrap(), Proxy::new());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let _runtime = runtime.enter();
     // The proxy calls its clients node 0.
     proxy.links().limit(0, 300_000);
@@ -192,7 +199,8 @@ fn distant_member_is_replaced_last_and_slow_links_lengthen_the_estimate() {
 #[test]
 fn static_pod_is_checked_with_its_own_certificates() {
     require!(probe(ETCDCTL));
-    let (program, world) = (require!(tools::find("etcd", "etcd")), World::new());
+    let program = require!(tools::find("etcd", "etcd"));
+    let world = World::new();
     certificates(&world).sign(&world, "old", &["127.0.0.1"], true);
     let names = ["a", "b", "c"];
     let flags = |name| {
@@ -260,7 +268,8 @@ fn static_pod_is_checked_with_its_own_certificates() {
 fn problems_of_the_local_member_fail_the_check() {
     require!(probe(ETCD));
     let world = World::new();
-    let (flags, url) = (flags(&world, "http", &["a"], "a"), client(&world, "a"));
+    let flags = flags(&world, "http", &["a"], "a");
+    let url = client(&world, "a");
     let etcd = start(&world, Path::new("etcd"), "a", &flags);
     put(&world, "a", "v");
     let lines = flags
@@ -327,10 +336,8 @@ fn rehearsal_detects_a_database_that_differs_from_what_etcd_serves() {
     ready(&world, &format!("-- {flags}"));
 
     // Renaming the record of revision 2 adds a key that etcd's index in memory lacks.
-    let (path, record) = (
-        world.data("a").join("member/snap/db"),
-        b"twice\x10\x02\x18\x02",
-    );
+    let path = world.data("a").join("member/snap/db");
+    let record = b"twice\x10\x02\x18\x02";
     let file = fs::File::options().write(true).open(&path).unwrap();
     for (offset, bytes) in (0..).zip(fs::read(path).unwrap().windows(record.len())) {
         if bytes == record {

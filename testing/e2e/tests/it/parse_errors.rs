@@ -4,7 +4,8 @@ use crate::harness::{World, assert_contains, closed_address, http, server_binary
 
 #[test]
 fn settings_errors_name_the_line() {
-    let (toml, yaml) = ("config print --config f", "--config-file f");
+    let toml = "config print --config f";
+    let yaml = "--config-file f";
     #[rustfmt::skip]
     let cases: [(&str, &[u8], &str); 8] = [
         (toml, b"\ncolour = 1", "line 2: there is no setting"),
@@ -27,7 +28,8 @@ fn settings_errors_name_the_line() {
 
 #[test]
 fn certificate_errors_name_the_line_and_the_remedy() {
-    let (world, address) = (World::new(), closed_address());
+    let world = World::new();
+    let address = closed_address();
     world.file("f", b"comment\n-----BEGIN CERTIFICATE-----\nAAAA\n");
     let flags = "--cert-file f --key-file f --peer-auto-tls";
     for output in [

@@ -85,7 +85,8 @@ fn password_crosses_the_network_in_plaintext_only_to_an_http_address() {
     let _first = a.start(format!(
         "{START} --insecure --name a --root-password-file password"
     ));
-    let (bare, explicit) = (a.ip.to_string(), format!("http://{}", a.ip));
+    let bare = a.ip.to_string();
+    let explicit = format!("http://{}", a.ip);
 
     let capture = network.capture();
     for line in [

@@ -32,13 +32,15 @@ pub(crate) fn now_us() -> u64 {
 }
 
 pub(crate) fn to_time(time_us: u64) -> String {
-    let (seconds, micros) = (time_us / 1_000_000, time_us % 1_000_000);
+    let seconds = time_us / 1_000_000;
+    let micros = time_us % 1_000_000;
     format!("--to-time @{seconds}.{micros:06}")
 }
 
 /// Archives the node's cluster to the directory `archive`.
 pub(crate) fn enable_backup(world: &World, node: &Node) {
-    let (address, archive) = (node.address(), world.path("archive"));
+    let address = node.address();
+    let archive = world.path("archive");
     let set = format!("-h {address} config set backup {}", archive.display());
     // The setting is refused until the cluster has raised its version.
     wait_for("backup is enabled", || world.server(&set[..]).code == 0);
@@ -134,7 +136,8 @@ impl History {
     /// Kills the leader under load, and restarts it once the writers have stopped.
     fn write_through_kill(&self, nodes: &mut [Node], seed: u64) {
         let addresses: Vec<_> = nodes.iter().map(Node::address).collect();
-        let (leader, stop) = (await_leader(nodes), AtomicBool::new(false));
+        let leader = await_leader(nodes);
+        let stop = AtomicBool::new(false);
         let await_writes = || {
             let goal = self.revision() + WRITES_PER_PHASE as i64;
             crate::harness::poll("writes succeed", TIMEOUT, || {
@@ -177,10 +180,8 @@ fn await_archive_status(nodes: &[Node]) -> anyhow::Result<()> {
 fn add_snapshot(world: &World, node: &Node) {
     node.cli("snapshot save saved").ok();
     let status = world.cli("snapshot status saved --output json").json();
-    let (index, revision) = (
-        status["applied_index"].as_u64().unwrap(),
-        &status["revision"],
-    );
+    let index = status["applied_index"].as_u64().unwrap();
+    let revision = &status["revision"];
     let name = format!("{index:020}-r{revision}-t{}.snap", now_us());
     let path = objects(world, "snapshots")[0].with_file_name(name);
     fs::rename(world.path("saved"), path).unwrap();
@@ -215,7 +216,8 @@ fn random_points_under_load_and_leader_kills_match_the_history() {
 
     for point in 0..points {
         let pause = rng.random_range(1..pauses.len());
-        let ((from_us, from), (to_us, to)) = (pauses[pause - 1], pauses[pause]);
+        let (from_us, from) = pauses[pause - 1];
+        let (to_us, to) = pauses[pause];
         let revision = rng.random_range(1..=last);
         let (flags, expected) = match point % 5 {
             0 => (to_time(to_us), to..=to),

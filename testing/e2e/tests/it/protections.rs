@@ -306,7 +306,9 @@ fn no_route_returns_a_plaintext_snapshot_unasked() {
 #[test]
 fn cut_off_node_gives_its_older_snapshot_only_on_request() {
     require!(probe("etcdctl version"));
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let mut nodes = world.proxied_cluster(&runtime, &mut proxy, "");
     let cut_off = (await_leader(&nodes) + 1) % 3;
     let old = nodes[cut_off].put("k", "old");
@@ -315,7 +317,8 @@ fn cut_off_node_gives_its_older_snapshot_only_on_request() {
     proxy.links().add_rule(links, LinkFault::Cut);
     nodes.swap(0, cut_off);
     let new = until("a write", || nodes[1].kv().put("k", "new").ok());
-    let (stale, address) = (&nodes[0], nodes[0].address());
+    let stale = &nodes[0];
+    let address = nodes[0].address();
 
     let hosts = host_list(&nodes);
     let saved = world.cli(format!("-h {hosts} --json snapshot save current"));

@@ -13,7 +13,8 @@ fn balance(backends: Vec<String>) -> String {
         for (client, backend) in listener.incoming().flatten().zip(backends.iter().cycle()) {
             let server = TcpStream::connect(backend).unwrap();
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                let mut from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || {
                     let _closed = io::copy(&mut from, &mut to);

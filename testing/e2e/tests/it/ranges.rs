@@ -169,7 +169,8 @@ fn json_lists_wait_for_slow_readers_and_small_ones_pass() {
     node.put("small/1", "v");
     let encoded = |text: String| base64::engine::general_purpose::STANDARD.encode(text);
     let list = |name: &str, timeout: &str| {
-        let (key, end) = (encoded(format!("{name}/")), encoded(format!("{name}0")));
+        let key = encoded(format!("{name}/"));
+        let end = encoded(format!("{name}0"));
         let body = format!(r#"{{"key":"{key}","range_end":"{end}"}}"#);
         let request = format!(
             "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: {timeout}\r\n\

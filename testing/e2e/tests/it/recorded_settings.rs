@@ -177,7 +177,8 @@ fn a_node_that_only_waited_for_a_cluster_keeps_its_protections_in_a_join() {
 fn etcd_command_line_keeps_nothing() {
     let world = world();
     let addresses = world.addresses("n1");
-    let (client, peer) = (addresses.client, addresses.peer);
+    let client = addresses.client;
+    let peer = addresses.peer;
     let start = |scheme: &str, flags: &str| {
         let args = format!(
             "--name n1 --data-dir n1.etcd --listen-client-urls {scheme}://{client} \

@@ -113,7 +113,8 @@ fn join_without_a_name_resumes_the_member_that_it_created() {
 fn rolled_back_follower_replaces_itself_without_credentials() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");
-    let (data, old_id) = (world.data("n3"), nodes[2].record().node_id);
+    let data = world.data("n3");
+    let old_id = nodes[2].record().node_id;
     nodes[2].stop();
     copy(&data, &world.path("old"));
     nodes[2] = world.start("n3", "");

@@ -115,7 +115,8 @@ fn entries(section: &str) -> Vec<[String; 2]> {
 fn describe(world: &World, command: &str, inherited: &[[String; 2]]) -> String {
     let help = Help::of(world, command);
     let level = "#".repeat(command.split(' ').count() + 1);
-    let (about, usage) = (help.about.trim_end_matches('.'), help.usage);
+    let about = help.about.trim_end_matches('.');
+    let usage = help.usage;
     let mut text = format!("{level} {command}\n\n{about}.\n\n");
     // Without arguments, the usage would only repeat the heading.
     let arguments = usage.replace(command, "").replace("[OPTIONS]", "");
@@ -134,7 +135,8 @@ fn describe(world: &World, command: &str, inherited: &[[String; 2]]) -> String {
     for note in help.notes {
         writeln!(text, "{note}\n").unwrap();
     }
-    let (mut subcommands, is_program) = (String::new(), !command.contains(' '));
+    let mut subcommands = String::new();
+    let is_program = !command.contains(' ');
     let mut index = Vec::new();
     for [name, _about] in help.commands {
         let command = format!("{command} {name}");

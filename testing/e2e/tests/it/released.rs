@@ -280,7 +280,8 @@ impl Sample {
         let host = Host::isolated()?;
         let world = &host.world;
         compile_shim(world.dir())?;
-        let (dir, release) = (env!("CARGO_MANIFEST_DIR"), contents.release);
+        let dir = env!("CARGO_MANIFEST_DIR");
+        let release = contents.release;
         let archive = format!("{dir}/tests/released/{release}.tar.xz");
         let mut tar = world.command("tar", &["--no-same-owner", "-xf", &archive]);
         world
@@ -342,7 +343,8 @@ impl Sample {
     #[track_caller]
     fn assert_export(&self, node: &Node) {
         let expected = fs::read_to_string(self.host.world.path("export.jsonl")).unwrap();
-        let (user, release) = (self.contents.user, self.contents.release);
+        let user = self.contents.user;
+        let release = self.contents.release;
         let export = self.cli(node, &format!("--user {user}:pw export")).ok();
         assert!(export.lines().eq(expected.lines()), "{release} differs");
     }

@@ -51,7 +51,9 @@ fn member_that_lost_its_directory_keeps_its_role_whatever_its_flags() {
 fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
     // The client of etcd 3.4 does not retry a refused write.
     let program = require!(hstore_harness::tools::find("etcd", "etcdctl"));
-    let (world, runtime, mut proxy) = (World::new(), Runtime::new().unwrap(), Proxy::new());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
+    let mut proxy = Proxy::new();
     let mut nodes: Vec<Node> = Vec::new();
     for number in 1..=2 {
         let name = format!("n{number}");
@@ -65,7 +67,8 @@ fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
         proxy.origins().register_process(number, node.process.id());
         nodes.push(node.ready());
     }
-    let (replica, both) = (&nodes[1], host_list(&nodes));
+    let replica = &nodes[1];
+    let both = host_list(&nodes);
     let etcdctl = |hosts: &str, line: &str| {
         let mut command = world.command(&program, format!("--endpoints {hosts} {line}"));
         world.run(&mut command).ok()

@@ -96,7 +96,8 @@ fn times_and_dates_of_lost_writes_match_nothing() {
             lines.find_map(|it| Some(it.strip_prefix("last-modified: ")?.to_owned()))
         })
     };
-    let (lost_date, lost_time) = (last_modified(&node), now_us() / 1_000_000);
+    let lost_date = last_modified(&node);
+    let lost_time = now_us() / 1_000_000;
     world.server("restore saved --name r1 --data data-r1").ok();
     let r1 = world.start("r1", "");
     let status = |request, condition, date: &str| {

@@ -180,7 +180,8 @@ fn work(node: &Node, steps: usize, memory: &mut Memory, rng: &mut StdRng) -> Rev
 
 /// With `is_reversed`, both restores come first, and the directory of the second starts first.
 fn check(seed: u64, is_archive: bool, is_reversed: bool) {
-    let (world, mut memory) = (World::new(), Memory::default());
+    let world = World::new();
+    let mut memory = Memory::default();
     let mut rng = StdRng::seed_from_u64(seed);
     let mut node = world.start("n1", "");
     enable_backup(&world, &node);

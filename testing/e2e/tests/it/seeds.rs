@@ -42,7 +42,8 @@ fn emptied_node_that_starts_first_waits_for_its_cluster() {
         nodes[0].put("key", "old");
         drop(nodes);
         fs::remove_dir_all(world.data("n1")).unwrap();
-        let (seeds, mut command) = (clients(&world, seeds), world.command(server_binary(), ""));
+        let seeds = clients(&world, seeds);
+        let mut command = world.command(server_binary(), "");
         let args = match *source {
             "environment" => {
                 command.env("HSTORE_SEEDS", &seeds);
@@ -83,7 +84,8 @@ fn node_that_is_its_only_seed_founds_a_cluster_only_when_told_to() {
 
 #[test]
 fn single_node_does_not_wait_for_the_address_that_it_advertises() {
-    let (world, address) = (World::new(), closed_address());
+    let world = World::new();
+    let address = closed_address();
     let flags = format!("--bootstrap-expect 1 --seeds {address} --advertise-client {address}");
     world.start("n1", &flags);
 }
@@ -115,7 +117,8 @@ fn doctor_finds_the_cluster_of_a_member_that_died_as_soon_as_it_was_ready() {
     require!(probe(STRACE));
     let world = World::new();
     let nodes = world.cluster(3, "");
-    let (runtime, mut command) = (world.path("elsewhere"), with_slow_records(&world));
+    let runtime = world.path("elsewhere");
+    let mut command = with_slow_records(&world);
     command.env("HSTORE_RUNTIME_DIR", &runtime);
     let mut joiner = world.launch_with("n4", command, format!("join {}", nodes[0].address()));
     joiner.process.await_ready();

@@ -249,7 +249,8 @@ fn if_absent_creates_only_missing_keys_in_batches_and_can_be_undone() {
     node.put("app/k00000", "newer");
     node.cli("set app/k00700 leased --ttl 1h").ok();
     let revision = node.put("app/unrelated", "kept");
-    let (before, input) = (node.scan(b""), pairs(1000, "old"));
+    let before = node.scan(b"");
+    let input = pairs(1000, "old");
 
     let preview = node
         .cli_with_input("import - --if-absent --dry-run", &input)

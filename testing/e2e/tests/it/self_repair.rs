@@ -81,7 +81,8 @@ fn scrub_repairs_flipped_bits_in_every_kind_of_file() {
     assert!(n3.join(format!("replaced-{old_id}/wal")).is_dir());
 
     let id = || nodes[0].status().unwrap().member.unwrap().node_id;
-    let (old_id, segment) = (id(), flip(&n1.join("snapshots"), "seg", 50_000));
+    let old_id = id();
+    let segment = flip(&n1.join("snapshots"), "seg", 50_000);
     assert_contains(
         &scrub(&nodes[0])[0][0].to_string(),
         "replaced by a new segment",

@@ -140,7 +140,8 @@ fn name_and_type_changes_survive_restart_with_old_flags() {
     await_members(&nodes, &[("n1", true), ("alpha", true), ("n3", false)]);
     // The leader can be demoted too.
     let leader = if nodes[0].is_leader() { "n1" } else { "alpha" };
-    let (one, other) = (leader == "alpha", leader == "n1");
+    let one = leader == "alpha";
+    let other = leader == "n1";
     config(&world, &format!("set type learner --node {leader}")).ok();
     await_members(&nodes, &[("n1", one), ("alpha", other), ("n3", false)]);
     let last = if one { "n1" } else { "alpha" };

@@ -182,7 +182,8 @@ fn cluster_flag_selects_among_local_nodes_of_the_same_name() {
 
 #[test]
 fn stale_record_does_not_hide_a_live_node_at_its_address() {
-    let (world, other) = (World::new(), World::new());
+    let world = World::new();
+    let other = World::new();
     let _guards = [&world, &other].map(|world| DetachedGuard { world });
     let address = closed_address();
     let start = format!("start --listen {address} --peer-listen 127.0.0.1:0 --detach");

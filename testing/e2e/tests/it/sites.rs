@@ -197,7 +197,8 @@ fn write_during(hosts: [&Host; 2], round: usize, fault: impl FnOnce()) -> (Vec<S
         // Dropping the senders stops the writers, also after a panic.
         let _running = [0, 1].map(|writer| {
             let (running, stopped) = channel::<()>();
-            let (host, log) = (hosts[writer], &logs[writer]);
+            let host = hosts[writer];
+            let log = &logs[writer];
             scope.spawn(move || {
                 for number in (0..).take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty)) {
                     let key = format!("w/{round}/{writer}/{number}");

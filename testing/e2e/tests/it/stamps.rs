@@ -125,10 +125,8 @@ fn date_passes_as_unchanged_only_if_no_write_fell_into_its_second() {
         value.map(str::to_owned)
     };
     let send = |method: &str, path: &str, header: &str, date: &str| {
-        let (url, header) = (
-            format!("http://{}{path}", node.address()),
-            format!("{header}: {date}"),
-        );
+        let url = format!("http://{}{path}", node.address());
+        let header = format!("{header}: {date}");
         let args = [
             "-s",
             "-o",

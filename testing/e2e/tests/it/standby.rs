@@ -32,7 +32,8 @@ fn await_exit_code(world: &World, line: &str, code: i32) -> CommandOutput {
 
 #[test]
 fn node_serves_nothing_in_standby_and_resumes_from_another_host() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let mut nodes = world.cluster(2, "");
     let metrics = closed_address();
     nodes.push(world.join(
@@ -40,7 +41,8 @@ fn node_serves_nothing_in_standby_and_resumes_from_another_host() {
         &nodes[0],
         &format!("--listen-metrics-urls http://{metrics}"),
     ));
-    let (first, third) = (nodes[0].address(), nodes[2].address());
+    let first = nodes[0].address();
+    let third = nodes[2].address();
     nodes[2].put("key", "old");
     await_exit_code(&laptop, &format!("stop --standby -h {third}"), 0);
 
@@ -97,7 +99,8 @@ fn concurrent_requests_do_not_cost_the_quorum() {
     let barrier = &std::sync::Barrier::new(2);
     let statuses = std::thread::scope(|scope| {
         let requests = [1, 2].map(|index| {
-            let (address, id) = (nodes[index].address(), nodes[index].record().node_id);
+            let address = nodes[index].address();
+            let id = nodes[index].record().node_id;
             scope.spawn(move || {
                 barrier.wait();
                 http(&address, &format!("POST /cluster/nodes/{id}/standby"), "").0
@@ -125,7 +128,8 @@ fn etcd_clients_send_no_write_to_a_node_in_standby() {
 
 #[test]
 fn whole_cluster_enters_standby_only_by_force_and_resumes_with_a_password() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let node = world.start("n1", "");
     node.enable_auth();
     let run = |user: &str, password: &str, line: &str| {
@@ -162,7 +166,8 @@ fn whole_cluster_enters_standby_only_by_force_and_resumes_with_a_password() {
 
 #[test]
 fn credentials_and_removal_reach_a_node_in_standby() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let mut nodes = world.secure_cluster();
     let issue = |name: &str| {
         let dir = laptop.path(name);
@@ -214,7 +219,8 @@ fn certificates_are_renewed_in_standby() {
 
 #[test]
 fn stop_kill_and_sigterm_end_standby() {
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let mut nodes = world.cluster(3, "");
     world.server("stop --all --standby --force").ok();
     let via = |node: &Node| format!("-h {}", node.address());
@@ -236,7 +242,8 @@ fn users_are_sent_only_to_a_member_on_the_peer_port() {
     let world = World::new();
     let node = world.start("n1", "");
     let status = node.status().unwrap();
-    let (cluster_id, member) = (status.cluster_id, status.member.unwrap());
+    let cluster_id = status.cluster_id;
+    let member = status.member.unwrap();
     let gets_users = |address: &str, cluster_id, incarnation| {
         runtime().block_on(async {
             let client = AdminClient::connect(address.parse().unwrap(), address, None, None)
@@ -254,7 +261,8 @@ fn users_are_sent_only_to_a_member_on_the_peer_port() {
             Ok(!updates.message().await.unwrap().unwrap().auth.is_empty())
         })
     };
-    let (peer, incarnation) = (&member.peer_address, member.incarnation);
+    let peer = &member.peer_address;
+    let incarnation = member.incarnation;
     assert_eq!(gets_users(peer, cluster_id, incarnation), Ok(true));
     assert_eq!(gets_users(peer, cluster_id, !incarnation), Ok(false));
     assert_eq!(

@@ -7,7 +7,8 @@ use crate::harness::{World, assert_contains, http, probe, require, server_binary
 #[test]
 fn stop_that_ends_the_quorum_warns_and_asks_only_on_a_terminal() {
     require!(probe("script --version"));
-    let (world, laptop) = (World::new(), World::new());
+    let world = World::new();
+    let laptop = World::new();
     let mut nodes = world.cluster(3, "");
     let first = nodes[0].address();
     let may_stop = || http(&first, "GET /readyz/may_stop", "").0;

@@ -25,7 +25,8 @@ struct StrictWriters {
 impl StrictWriters {
     /// Starts a writer of unique keys under `prefix`.
     fn add(&mut self, prefix: &str, mut put: impl FnMut(String) + Send + 'static) {
-        let (stop, acknowledged) = (Arc::clone(&self.stop), Arc::clone(&self.acknowledged));
+        let stop = Arc::clone(&self.stop);
+        let acknowledged = Arc::clone(&self.acknowledged);
         let prefix = format!("{prefix}{}", self.threads.len());
         self.threads.push(thread::spawn(move || {
             for n in (0_u64..).take_while(|_| !stop.load(Ordering::SeqCst)) {
@@ -75,7 +76,8 @@ impl Drop for StrictWriters {
 fn connect(world: &World, node: &Node, dir: &str) -> (Runtime, Client) {
     let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|it| world.path(dir).join(it));
     let tls = Tls::from_files(Some(&ca), Some((&cert, &key))).unwrap();
-    let (runtime, addresses) = (runtime(), vec![node.address().parse().unwrap()]);
+    let runtime = runtime();
+    let addresses = vec![node.address().parse().unwrap()];
     let client = runtime.block_on(async { Client::with_tls(addresses, tls) });
     (runtime, client.unwrap())
 }
@@ -129,7 +131,8 @@ fn printed_credential_lines_work_for_every_client() {
 
     // The dashboard signs in with the password.
     let password = fs::read_to_string(world.path(dir).join("password")).unwrap();
-    let (ca, user) = (format!("{dir}/ca.pem"), format!("app:{password}"));
+    let ca = format!("{dir}/ca.pem");
+    let user = format!("app:{password}");
     let put = ["--cacert", &ca, "--user", &user, "put", "key", "value"];
     let endpoint = format!("https://{}", node.address());
     world.etcdctl(&endpoint, &put).ok();

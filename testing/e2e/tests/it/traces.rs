@@ -167,7 +167,8 @@ fn start_collector(
 
 #[test]
 fn transient_export_failures_are_retried_and_a_shutdown_flushes_the_queue() {
-    let (world, runtime) = (World::new(), Runtime::new().unwrap());
+    let world = World::new();
+    let runtime = Runtime::new().unwrap();
     let (url, mut exports) = start_collector(&runtime, &[Code::Unavailable, Code::InvalidArgument]);
     let mut next = |description| until(description, || exports.try_recv().ok());
     let mut node = world.start("n1", &format!("--otlp-endpoint {url}"));

@@ -114,7 +114,8 @@ fn happen(
     event: Event,
     running: &[Process; 3],
 ) -> (&'static str, &'static [&'static str]) {
-    let (world, data) = (site.world.clone(), site.node().data.clone());
+    let world = site.world.clone();
+    let data = site.node().data.clone();
     let pause = |is_paused| {
         for program in running {
             program.set_paused(is_paused).unwrap();
@@ -212,7 +213,8 @@ fn meet(event: Event) {
         copy(&site.world, &site.node().data, &site.world.path("first"));
         site.start_with_tls();
     }
-    let (mut running, restarted) = (site.spawn("running"), site.spawn("restarted"));
+    let mut running = site.spawn("running");
+    let restarted = site.spawn("restarted");
     // A watch has no sign of its start.
     wait_for("the programs follow the keys", || {
         site.cli("set app/conf/kept 2");
@@ -340,7 +342,8 @@ fn rollback_to_before_all_keys_changes_no_file_and_undoes_nothing() {
     assert_eq!(node.cli("get app/other").ok(), "precious\n");
     for (line, file) in [("--dir out", "out/a"), ("--file out.env", "out.env")] {
         let read = || fs::read(world.path(file)).ok();
-        let (line, before) = (format!("export app/ {line}"), read());
+        let line = format!("export app/ {line}");
+        let before = read();
         node.cli(line.as_str()).failed(4, "has lost its data");
         assert_eq!(read(), before);
         node.cli(format!("{line} --accept-cluster")).ok();
@@ -418,13 +421,16 @@ fn watch_that_has_had_no_change_notices_a_rollback_which_passes_its_revision() {
 fn relay_losing_the_watch(backend: &str, flags: &Arc<[AtomicBool; 2]>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (backend, flags) = (backend.to_owned(), flags.clone());
+    let backend = backend.to_owned();
+    let flags = flags.clone();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let mut server = TcpStream::connect(&backend).unwrap();
-            let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let mut from = client.try_clone().unwrap();
+            let mut to = server.try_clone().unwrap();
             thread::spawn(move || io::copy(&mut from, &mut to));
-            let (backend, flags) = (backend.clone(), flags.clone());
+            let backend = backend.clone();
+            let flags = flags.clone();
             thread::spawn(move || {
                 let [has_dropped, is_repaired] = &*flags;
                 let mut buffer = [0; 4096];

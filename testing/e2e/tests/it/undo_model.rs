@@ -111,9 +111,12 @@ impl Model {
                 .parse()
                 .unwrap()
         };
-        let (to, until): (i64, i64) = (number_after("--to"), number_after("--until"));
-        let (first, planned) = (self.state(Some(to)), self.state(Some(until)));
-        let (before, known_others) = (self.state(None), self.others.len());
+        let to: i64 = number_after("--to");
+        let until: i64 = number_after("--until");
+        let first = self.state(Some(to));
+        let planned = self.state(Some(until));
+        let before = self.state(None);
+        let known_others = self.others.len();
         let mut exit = self.run(line, true).0;
         if exit != 0 {
             exit = self.run(line, false).0;
@@ -165,7 +168,9 @@ fn run_seeds(has_other_writers: bool) -> BTreeSet<i32> {
                 format!("first{n}"),
             );
         }
-        let (rng, others, undos) = (StdRng::seed_from_u64(seed), BTreeMap::new(), Vec::new());
+        let rng = StdRng::seed_from_u64(seed);
+        let others = BTreeMap::new();
+        let undos = Vec::new();
         let mut model = Model {
             world,
             node,

@@ -40,7 +40,8 @@ fn writes_at_full_speed_raise_the_alarm_instead_of_filling_the_volume() {
     let mut node = world
         .launch_in("n1", &mount.path().join("data"), "start")
         .ready();
-    let (address, value) = (node.address(), noise(1, 1 << 20));
+    let address = node.address();
+    let value = noise(1, 1 << 20);
     // The clients ignore the alarm, and send more than the volume holds.
     concurrently(&[0, 1, 2, 3, 4, 5, 6, 7], |client| {
         let mut kv = Kv::connect(&address);
@@ -106,7 +107,8 @@ fn backup_keeps_the_reserve_on_another_device_that_shares_the_space() {
 fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 2MiB");
-    let (dir, value) = (node.data.join("snapshots"), noise(1, 1200 << 10));
+    let dir = node.data.join("snapshots");
+    let value = noise(1, 1200 << 10);
     until("a snapshot has the value", || {
         node.put("key", value.clone());
         snapshot_file(&node.data)
@@ -115,7 +117,8 @@ fn links_to_a_deleted_manifest_and_its_segments_still_restore() {
     world
         .run(&mut world.command("cp", "-al data-n1/snapshots links"))
         .ok();
-    let (files, manifest) = (files_under(&dir), snapshot_file(&node.data).unwrap());
+    let files = files_under(&dir);
+    let manifest = snapshot_file(&node.data).unwrap();
     node.restart();
     node.kv().compact(node.put("key", "new")).unwrap();
     wait_for("the files are deleted", || {
@@ -176,10 +179,8 @@ fn scrub_finds_damage_on_the_device_at_the_end_of_the_log() {
     let first = extents.lines().find(|it| it.trim().starts_with("0:"));
     let block = first.unwrap().split([':', '.']).nth(4).unwrap().trim();
     let image = fs::File::options().write(true).open(world.path("disk.img"));
-    let (image, position) = (
-        image.unwrap(),
-        block.parse::<u64>().unwrap() * 4096 + offset,
-    );
+    let image = image.unwrap();
+    let position = block.parse::<u64>().unwrap() * 4096 + offset;
     // A later write to the same page would undo the damage.
     wait_for("a scrub finds the damage", || {
         image.write_all_at(b"x", position).unwrap();
@@ -205,7 +206,8 @@ fn volume_that_reports_no_size_is_not_full() {
 fn member_is_replaced_and_recovered_if_its_log_is_a_mount_point() {
     let world = World::new();
     let mut nodes = world.cluster(3, "");
-    let (data, old_id) = (world.data("n3"), nodes[2].record().node_id);
+    let data = world.data("n3");
+    let old_id = nodes[2].record().node_id;
     nodes[2].put("k", "v");
     nodes[2].stop();
     fs::remove_dir_all(data.join("wal")).unwrap();

@@ -47,7 +47,8 @@ fn delete_first(count: usize) -> RequestOp {
 }
 
 fn fill(node: &Node, count: usize, value_bytes: usize) {
-    let (mut kv, value) = (node.kv(), Bytes::from(vec![b'v'; value_bytes]));
+    let mut kv = node.kv();
+    let value = Bytes::from(vec![b'v'; value_bytes]);
     for n in 0..count {
         kv.put(key(n), value.clone()).unwrap();
     }
@@ -110,7 +111,8 @@ fn large_values_are_copied_returned_and_watched_within_the_memory() {
             .max_decoding_message_size(usize::MAX);
         let request_union = Some(RequestUnion::CreateRequest(create));
         let watch = client.watch(stream::iter([WatchRequest { request_union }]));
-        let (mut responses, mut seen) = (watch.await.unwrap().into_inner(), 0);
+        let mut responses = watch.await.unwrap().into_inner();
+        let mut seen = 0;
         while seen < KEYS {
             let response = responses.message().await.unwrap().unwrap();
             for event in response.events {

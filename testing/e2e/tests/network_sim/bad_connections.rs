@@ -101,9 +101,8 @@ fn cases(port: u16) -> Vec<Case> {
         ];
     }
     let [http1, unidentified, silent] = [HTTP1_IDLE_MAX, PREFACE_MAX, SILENCE_MAX].map(within);
-    let (get, data) = (b"GET / HTTP/1.1\r\nHost: n1\r\n", |length| {
-        frame(length, 0, 0, 1)
-    });
+    let get = b"GET / HTTP/1.1\r\nHost: n1\r\n";
+    let data = |length| frame(length, 0, 0, 1);
     vec![
         invalid("garbage", &[&garbage]),
         http1("an HTTP/1 request", &[get, b"\r\n"]),
@@ -198,7 +197,8 @@ fn invalid_connections_are_closed_without_affecting_clients() {
     let before = open(&cluster.net);
     let tasks = cluster.hosts[0].tasks();
     let busy = Arc::new(Mutex::new(1_usize));
-    let (net, working) = (cluster.net.clone(), busy.clone());
+    let net = cluster.net.clone();
+    let working = busy.clone();
     cluster
         .sim
         .client("good", async move { Ok(well_behaved(net, working).await?) });

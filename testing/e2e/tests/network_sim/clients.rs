@@ -170,7 +170,8 @@ impl Shared {
             metadata: MetadataMap::new(),
             timeout: RPC_TIMEOUT,
         });
-        let (keys, mut writes) = (KEYS.map(Bytes::from), Vec::new());
+        let keys = KEYS.map(Bytes::from);
+        let mut writes = Vec::new();
         let rounds = NODES.iter().zip(&nodes).cycle().zip(keys.iter().cycle());
         for ((name, node), key) in rounds.take(VERIFY_ROUNDS) {
             let put = Call::Put(kv::put(key.clone(), self.recorder.unique_value()));
@@ -205,13 +206,16 @@ struct HostClient {
 
 impl KvClient for HostClient {
     async fn execute(&mut self, worker: &mut Worker, call: Call) -> Response {
-        let (id, recorder, started_at) = (self.id, &worker.recorder, Instant::now());
+        let id = self.id;
+        let recorder = &worker.recorder;
+        let started_at = Instant::now();
         let timeout = Duration::from_millis(worker.rng.random_range(TIMEOUT_MS));
         let send = self.send(call.clone(), timeout);
         let response = recorder.record(id, &call, send).await;
         let elapsed = started_at.elapsed();
         if elapsed > timeout + MARGIN {
-            let (now, call) = (recorder.now(), format!("{call:?}"));
+            let now = recorder.now();
+            let call = format!("{call:?}");
             recorder.report(format!(
                 "late: client {id} at {now}: took {elapsed:?}, timeout {timeout:?}: {call:.60}"
             ));

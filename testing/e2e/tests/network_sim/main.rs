@@ -40,7 +40,10 @@ async fn client_guarantees_hold_under_faults() {
     let seeds = seeds();
     let reports = run_all(&seeds, "none").await;
     let mut faults: BTreeMap<String, u64> = BTreeMap::new();
-    let (mut operations, mut broken, mut seconds, mut tasks) = (0, 0, 0.0, 0);
+    let mut operations = 0;
+    let mut broken = 0;
+    let mut seconds = 0.0;
+    let mut tasks = 0;
     for report in &reports {
         for (kind, count) in &report.faults {
             *faults.entry(kind.clone()).or_default() += count;
@@ -74,7 +77,8 @@ async fn client_guarantees_hold_under_faults() {
 #[cfg_attr(not(tokio_unstable), ignore = "needs --cfg tokio_unstable")]
 async fn runs_are_deterministic() {
     let seeds = [3, 4];
-    let (one, two) = (run_all(&seeds, "none").await, run_all(&seeds, "none").await);
+    let one = run_all(&seeds, "none").await;
+    let two = run_all(&seeds, "none").await;
     for (one, two) in one.iter().zip(&two) {
         assert_ne!(one.hash, "", "{one:?}");
         assert_eq!(one, two);

@@ -323,7 +323,9 @@ struct Dialer {
 
 impl Dial for Dialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
-        let (from, net, address) = (self.from.clone(), self.net.clone(), address.to_owned());
+        let from = self.from.clone();
+        let net = self.net.clone();
+        let address = address.to_owned();
         async move {
             let (host, port) = address
                 .rsplit_once(':')

@@ -147,7 +147,8 @@ impl Run<'_> {
             self.fail(format!("leak: client connections still open: {open:?}"));
         }
         for (host, node) in self.hosts.iter().zip(NODES) {
-            let (peers, tasks) = (self.shared.net.open_count(node, PEER_PORT), host.tasks());
+            let peers = self.shared.net.open_count(node, PEER_PORT);
+            let tasks = host.tasks();
             if peers > PEER_CONNECTIONS_MAX || tasks > TASKS_MAX {
                 self.fail(format!(
                     "leak: {node} has {peers} peer connections and {tasks} tasks"

@@ -30,12 +30,14 @@ pub(super) fn generate(dir: &Path) -> Result<Tls> {
     params.distinguished_name.push(DnType::CommonName, "root");
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &ca)?.pem();
-    let (mut user, user_key) = (CertificateParams::default(), KeyPair::generate()?);
+    let mut user = CertificateParams::default();
+    let user_key = KeyPair::generate()?;
     user.distinguished_name.push(DnType::CommonName, USER);
     let user = user.signed_by(&user_key, &ca)?;
     fs::write(dir.join(USER_CERTIFICATE), user.pem())?;
     fs::write(dir.join(USER_KEY), user_key.serialize_pem())?;
-    let (ca, key) = (ca.pem(), key.serialize_pem());
+    let ca = ca.pem();
+    let key = key.serialize_pem();
     for (name, pem) in [(CA, &ca), (CERTIFICATE, &certificate), (KEY, &key)] {
         fs::write(dir.join(name), pem)?;
     }

@@ -130,7 +130,8 @@ impl Node {
         if self.config.flavor == Flavor::Etcd {
             let index = self.number as usize - 1;
             let scheme = if self.uses_tls { "https" } else { "http" };
-            let (data, schemes) = (self.data(), (scheme, scheme));
+            let data = self.data();
+            let schemes = (scheme, scheme);
             launch::etcd_with_schemes(&mut command, &data, &self.members, index, schemes);
             // Benchmarks may exceed the default of 2 GiB. This is etcd's suggested maximum.
             command.env("ETCD_QUOTA_BACKEND_BYTES", (8_u64 << 30).to_string());

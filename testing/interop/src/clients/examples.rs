@@ -32,8 +32,10 @@ struct Example {
 
 /// Returns the number of examples, if all pass.
 pub(super) fn run() -> Result<u64> {
-    let (bin, temporary) = (shell::build_programs("dev")?, tempfile::tempdir()?);
-    let (dir, programs) = (temporary.path(), build()?);
+    let bin = shell::build_programs("dev")?;
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let programs = build()?;
     let (mut leader, _followers) = start_cluster(&bin, dir)?;
     let mut examples = Vec::new();
     for (language, command) in programs {
@@ -48,7 +50,8 @@ pub(super) fn run() -> Result<u64> {
     names.sort();
     let first = examples[0].lines();
     for example in &examples {
-        let (language, lines) = (example.language, example.lines());
+        let language = example.language;
+        let lines = example.lines();
         let name = |(number, line): (u32, &String)| {
             Some(
                 line.strip_prefix(&format!("app/tickets/{number} "))?
@@ -91,7 +94,8 @@ fn start_cluster(bin: &Path, dir: &Path) -> Result<(Process, Vec<Process>)> {
         command.args(arguments.split(' '));
         command
     };
-    let (mut nodes, mut leader) = (Vec::new(), None);
+    let mut nodes = Vec::new();
+    let mut leader = None;
     for number in 1..=NODES {
         let verb = if number == 1 { "start --tls" } else { "join" };
         // Explicit timing disables early elections, which a busy host could cause.
@@ -154,7 +158,8 @@ fn await_tickets(examples: &mut [Example], count: usize) -> Result<()> {
 
 impl Example {
     fn start(language: &'static str, mut command: Command, dir: &Path) -> Result<Example> {
-        let ((reader, input), output) = (std::io::pipe()?, dir.join(language));
+        let (reader, input) = std::io::pipe()?;
+        let output = dir.join(language);
         command
             .arg(dir.join("app-credentials"))
             .env("no_proxy", "*");
@@ -178,7 +183,8 @@ impl Example {
     }
 
     fn describe(&self) -> String {
-        let (last, errors) = (self.lines().pop(), self.process.output());
+        let last = self.lines().pop();
+        let errors = self.process.output();
         format!("{}: the last line is {last:?}\n{errors}", self.language)
     }
 }

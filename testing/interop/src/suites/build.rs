@@ -58,7 +58,8 @@ pub(super) fn build(dirs: &Dirs, versions: &str) -> Result<()> {
 pub(crate) fn build_go_program(module: &Path, name: &str) -> Result<PathBuf> {
     let dirs = Dirs::create()?;
     // Without modules, Go resolves an import path with a major version only within GOPATH.
-    let (own, program) = (dirs.work.join("gopath"), dirs.work.join(name));
+    let own = dirs.work.join("gopath");
+    let program = dirs.work.join(name);
     let link = own.join("src").join(name);
     fs::create_dir_all(own.join("src"))?;
     let _absent = fs::remove_file(&link);

@@ -169,7 +169,8 @@ fn passed_or_skipped(output: &str) -> Result<Outcome<'static>> {
         let results = output.split(marker).skip(1);
         results.filter_map(|rest| rest.split(' ').next()).collect()
     };
-    let (passed, skipped) = (names("--- PASS: "), names("--- SKIP: "));
+    let passed = names("--- PASS: ");
+    let skipped = names("--- SKIP: ");
     let is_leaf = |name: &&str| {
         let prefix = format!("{name}/");
         !passed
@@ -212,7 +213,8 @@ mod tests {
         let entry = "category = 'v2'\nreason = 'r'\ntests = []\noutput = 'no v2'\nhangs = ";
         let [exits, hangs] =
             [false, true].map(|hangs| toml::from_str(&format!("{entry}{hangs}")).unwrap());
-        let (passed, skipped) = (Some(Outcome::Passed), Some(Outcome::Skipped));
+        let passed = Some(Outcome::Passed);
+        let skipped = Some(Outcome::Skipped);
         let failed = Some(Outcome::Failed { category: "v2" });
         let table = [
             (None, Success, "--- PASS: A (1s)", passed),

@@ -339,7 +339,8 @@ mod tests {
     /// Returns a log with four puts: allowed, during an alarm, after the alarm, and
     /// unauthenticated.
     fn committed_log() -> CommittedLog {
-        let (kind, node) = (AlarmKind::NoSpace, NodeId(1));
+        let kind = AlarmKind::NoSpace;
+        let node = NodeId(1);
         let raise = AlarmChange::Raise(Alarm {
             kind,
             node,
@@ -384,7 +385,8 @@ mod tests {
 
     #[test]
     fn results_must_match_state_at_log_position() {
-        let (full, no_user) = (Err(ErrorCode::NoSpace), Err(ErrorCode::UserEmpty));
+        let full = Err(ErrorCode::NoSpace);
+        let no_user = Err(ErrorCode::UserEmpty);
         let good = [(1, Ok(())), (2, full), (3, Ok(())), (4, no_user)];
         assert!(find_violations(&proposal_records(&good), &["v1", "v3"]).is_empty());
         for (bad, invariant) in [

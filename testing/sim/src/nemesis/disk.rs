@@ -207,10 +207,8 @@ async fn flip_bits(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut
                 world.trace.record(&format!("remove {}", path.display()));
             }
             1 => {
-                let (len, file) = (
-                    rng.random_range(0..(*len).max(1)),
-                    disk.open(path, OpenMode::Write),
-                );
+                let len = rng.random_range(0..(*len).max(1));
+                let file = disk.open(path, OpenMode::Write);
                 had_effect = file.and_then(|file| file.set_len(len)).is_ok();
                 world
                     .trace

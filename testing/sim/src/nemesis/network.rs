@@ -173,7 +173,8 @@ async fn flap(nemesis: &Nemesis, event: &FaultEvent, host: usize, rng: &mut StdR
     let mut had_effect = false;
     let mut left_ms = event.lasts_ms.max(300);
     while left_ms > 0 && !nemesis.is_stopped() {
-        let (cut_ms, healed_ms) = (rng.random_range(50..700), rng.random_range(20..700));
+        let cut_ms = rng.random_range(50..700);
+        let healed_ms = rng.random_range(20..700);
         had_effect |= apply_rules(nemesis, cut_ms, &rules).await;
         nemesis.wait_ms(healed_ms).await;
         left_ms = left_ms.saturating_sub(cut_ms + healed_ms);

@@ -69,7 +69,8 @@ impl Net {
                 let Some(link) = link.filter(|it| it.address == from || it.address == to) else {
                     return arrival;
                 };
-                let (spec, is_inbound) = (link.spec, link.address == to);
+                let spec = link.spec;
+                let is_inbound = link.address == to;
                 let burst = bytes.min(BURST_PACKETS * PACKET_BYTES);
                 bytes -= burst;
                 if is_inbound {

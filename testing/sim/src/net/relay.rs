@@ -51,10 +51,8 @@ pub(super) fn spawn(
         from: from.to_owned(),
         to: to.to_owned(),
     };
-    let (out, back) = (
-        direction(&link.from, &link.to),
-        direction(&link.to, &link.from),
-    );
+    let out = direction(&link.from, &link.to);
+    let back = direction(&link.to, &link.from);
     let (to_far, arriving_far) = mpsc::channel(IN_FLIGHT_MAX);
     let (to_near, arriving_near) = mpsc::channel(IN_FLIGHT_MAX);
     let far_delivery = tokio::spawn(deliver(out.clone(), arriving_far, far.tx));
@@ -158,7 +156,8 @@ async fn wait_while_cut(direction: &Direction) -> bool {
 /// Waits until the link carries a frame of this size. Returns `false` if the connection fails first.
 async fn wait_while_too_large(direction: &Direction, frame: &Bytes) -> bool {
     let Direction { net, from, to, .. } = direction;
-    let (mut changes, deadline) = (net.changed.subscribe(), Instant::now() + KEEP_ALIVE);
+    let mut changes = net.changed.subscribe();
+    let deadline = Instant::now() + KEEP_ALIVE;
     while net.drops_frame(from, to, frame.len()) {
         if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
             return false;

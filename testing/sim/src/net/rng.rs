@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn directions_have_independent_sequences() {
         let sample = |rngs: &mut LinkRngs, from, to| rngs.get(from, to).random::<u64>();
-        let (mut quiet, mut busy) = (LinkRngs::new(1), LinkRngs::new(1));
+        let mut quiet = LinkRngs::new(1);
+        let mut busy = LinkRngs::new(1);
         let forward = sample(&mut busy, "a", "b");
         assert_ne!(
             sample(&mut busy, "a", "b"),

@@ -150,7 +150,8 @@ impl Operator {
 
     /// Returns whether the cluster may lose this member's vote now.
     fn can_spare(&self, index: usize) -> bool {
-        let (members, leaving) = (self.members(), self.with_intent(Intent::Leaving));
+        let members = self.members();
+        let leaving = self.with_intent(Intent::Leaving);
         let state = self.state();
         let is_degraded =
             state.lost_disk.is_some() || state.demoted.is_some() || !leaving.is_empty();
@@ -335,7 +336,8 @@ impl Operator {
     }
 
     fn record_id(&self, index: usize) {
-        let (id, incarnation) = (self.world.id(index), self.world.member(index).incarnation);
+        let id = self.world.id(index);
+        let incarnation = self.world.member(index).incarnation;
         let known = self.state().ids.insert(id, incarnation);
         if known.is_some_and(|known| known != incarnation) {
             self.record_failure(format!(

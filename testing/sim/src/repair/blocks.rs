@@ -64,7 +64,8 @@ impl SegmentBlock {
         while let Some(chunk) = chunks.next_chunk().ok()? {
             if chunk.kind == BLOCK_CHUNK {
                 let records = records.next_block().ok()??;
-                let (first, last) = (records.first()?.meta, records.last()?.meta);
+                let first = records.first()?.meta;
+                let last = records.last()?.meta;
                 blocks.push(SegmentBlock {
                     revisions: first.mod_revision..=last.mod_revision,
                     bytes: chunk.payload,

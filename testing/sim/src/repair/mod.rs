@@ -138,7 +138,8 @@ impl RepairTest {
     }
 
     fn flip(&mut self, host: usize, path: &Path, offsets: Range<u64>) {
-        let (offset, bit) = (self.rng.random_range(offsets), self.rng.random_range(0..8));
+        let offset = self.rng.random_range(offsets);
+        let bit = self.rng.random_range(0..8);
         let flip = format!("flip {} at {offset}", path.display());
         assert!(
             self.world.disk(host).flip(path, offset, 1 << bit),
@@ -150,7 +151,8 @@ impl RepairTest {
     /// Flips a bit in the WAL or the newest snapshot. Returns whether that was possible.
     fn damage_file(&mut self, host: usize) -> bool {
         let disk = self.world.disk(host);
-        let (dir, mut files) = (data_dir().join("snapshots"), damageable_files(&disk));
+        let dir = data_dir().join("snapshots");
+        let mut files = damageable_files(&disk);
         let snapshots = files.iter().filter(|(path, _len)| path.starts_with(&dir));
         let newest = snapshots.max().cloned();
         files.retain(|(path, _len)| !path.starts_with(&dir));
@@ -186,7 +188,8 @@ impl RepairTest {
         if hosts.len() < self.world.host_count() {
             return None;
         }
-        let (mut revisions, mut targets) = (Vec::new(), Vec::new());
+        let mut revisions = Vec::new();
+        let mut targets = Vec::new();
         for host in &hosts {
             let compacted = self.world.node(*host)?.status().store.compacted;
             let disk = self.world.disk(*host).copy();
@@ -217,10 +220,8 @@ impl RepairTest {
                 && !status.is_running
                 && self.operator.members().contains(&host)
             {
-                let (generation, now) = (
-                    self.world.generation(host),
-                    self.world.clock(host).since_epoch(),
-                );
+                let generation = self.world.generation(host);
+                let now = self.world.clock(host).since_epoch();
                 let requested_at = request.filter(|it| it.0 == generation).map(|it| it.1);
                 let finished_at = Duration::from_millis(status.finished_ms);
                 let is_intact =

@@ -88,7 +88,8 @@ mod tests {
         assert_eq!(names.len(), all().len());
         assert_eq!(all().len(), 2 + 12 + 19 + 2 + 18);
         for scenario in all() {
-            let (one, two) = ((scenario.plan)(7), (scenario.plan)(7));
+            let one = (scenario.plan)(7);
+            let two = (scenario.plan)(7);
             assert_eq!(one.strikes, two.strikes);
             assert_eq!(one.scenario, scenario.name);
             let is_scripted = scripted::all().iter().any(|it| it.name == scenario.name);

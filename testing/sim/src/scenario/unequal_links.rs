@@ -48,7 +48,8 @@ pub(super) fn scenario() -> Scenario {
 
 fn plan(seed: u64) -> Plan {
     let mut plan = TEMPLATE.plan(seed);
-    let (mut rng, mut kinds) = (StdRng::seed_from_u64(seed), TEMPLATE.kinds.to_vec());
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut kinds = TEMPLATE.kinds.to_vec();
     kinds.shuffle(&mut rng);
     kinds.truncate(2);
     let spec = ScheduleSpec {

@@ -34,7 +34,8 @@ struct Moment {
 }
 
 pub(super) async fn run(script: &mut Script<'_>) -> Checked {
-    let (world, voters) = (script.world, script.voters);
+    let world = script.world;
+    let voters = script.voters;
     world.cluster(voters).await;
     sleep(NOTICE_TIME).await;
     let is_minority = voters >= 3 && script.rng.random();
@@ -45,7 +46,8 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
         for _ in 0..script.rng.random_range(0..3) {
             moments.push(write(script).await?);
         }
-        let (moment, host) = (script.pick(&moments), script.rng.random_range(0..voters));
+        let moment = script.pick(&moments);
+        let host = script.rng.random_range(0..voters);
         if is_minority {
             check(script, host, moment, true).await?;
         }
@@ -68,7 +70,8 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
 
 /// Applies one fault to the first `faulty` hosts, or changes the leader.
 async fn disturb(script: &mut Script<'_>, faulty: usize, may_affect_all: bool) {
-    let (world, host) = (script.world, script.rng.random_range(0..faulty));
+    let world = script.world;
+    let host = script.rng.random_range(0..faulty);
     let is_for_all = may_affect_all && script.rng.random();
     let hosts = if is_for_all {
         0..faulty
@@ -161,7 +164,8 @@ async fn check(script: &Script<'_>, host: usize, moment: Moment, must_select: bo
 
 /// Checks that a compaction by age would keep everything within that age, whatever the clocks show.
 async fn check_compaction(script: &mut Script<'_>, host: usize, moments: &[Moment]) -> Checked {
-    let (node, moment) = (script.node(host), script.pick(moments));
+    let node = script.node(host);
+    let moment = script.pick(moments);
     let found = select(&node, as_age(script, &node, moment.true_ms), true).await?;
     ensure(!found.is_ok_and(|it| it.revision > moment.revision), || {
         format!("retention_by_time: host {host} would compact to {found:?} for {moment:?}")

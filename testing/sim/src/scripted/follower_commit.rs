@@ -56,7 +56,8 @@ const INCIDENTS: [Incident; 7] = [
 ];
 
 pub(super) async fn run(script: &mut Script<'_>, seed: u64) -> Checked {
-    let (world, incident) = (script.world, INCIDENTS[seed as usize % INCIDENTS.len()]);
+    let world = script.world;
+    let incident = INCIDENTS[seed as usize % INCIDENTS.len()];
     world.trace.record(&format!("{incident:?}"));
     let (voters, is_learner) = match incident {
         Incident::Minority { voters, is_learner } => (voters, is_learner),
@@ -199,10 +200,8 @@ async fn replace_earlier_term(world: &World, nodes: &[Node]) -> Checked<BTreeSet
     };
     join_all((0..3).map(write)).await;
     let rival = next_leader(world, &[LEADER]).await?;
-    let (other, before) = (
-        FOLLOWER + THIRD - rival,
-        nodes[FOLLOWER + THIRD - rival].status().last,
-    );
+    let other = FOLLOWER + THIRD - rival;
+    let before = nodes[FOLLOWER + THIRD - rival].status().last;
     world
         .net
         .cut(&world.address(rival), &[&world.address(other)]);
@@ -266,7 +265,8 @@ async fn put(node: &Node, key: Bytes, bytes: usize, deadline: Instant) -> bool {
 }
 
 async fn keys(node: &Node, consistency: Consistency) -> Option<BTreeSet<Bytes>> {
-    let (all, deadline) = (Range::new(KeyRange::all()), Instant::now() + 10 * POLL);
+    let all = Range::new(KeyRange::all());
+    let deadline = Instant::now() + 10 * POLL;
     let (_header, found) = node
         .range(&Principal::Node, all, consistency, deadline)
         .await

@@ -83,7 +83,8 @@ impl Transfer {
 }
 
 pub(super) async fn run(script: &mut Script<'_>) -> Checked {
-    let (world, transfer) = (script.world, Transfer::choose(script));
+    let world = script.world;
+    let transfer = Transfer::choose(script);
     world.trace.record(&format!("{transfer:?}"));
     if transfer.source != Source::Log {
         world.configure(|config| {
@@ -105,10 +106,8 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
         .fill(transfer.backlog_bytes as usize, transfer.value_bytes_max)
         .await?;
     sleep(Duration::from_secs(3)).await;
-    let (target, term) = (
-        leader.status().store.revision,
-        leader.status().leader_state.term,
-    );
+    let target = leader.status().store.revision;
+    let term = leader.status().leader_state.term;
     world.net.set_link(&world.address(host), transfer.link);
     if transfer.member == Member::Replica {
         world.make_replica(host);
@@ -117,8 +116,9 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
         world.start(host).await;
     } else {
         script.start_new(host, &leader).await?;
-        let (world, leader, deadline) =
-            (world.clone(), leader.clone(), soon() + transfer.time_max());
+        let world = world.clone();
+        let leader = leader.clone();
+        let deadline = soon() + transfer.time_max();
         tokio::spawn(async move { world.add_member(host, &leader, deadline).await });
     }
     let result = observe(script, &transfer, host, target).await;
@@ -136,13 +136,17 @@ async fn observe(
     host: usize,
     target: Revision,
 ) -> Checked {
-    let (world, leader, member) = (script.world, script.node(0), script.node(host));
+    let world = script.world;
+    let leader = script.node(0);
+    let member = script.node(host);
     let is_behind = || member.status().store.revision < target;
-    let (started_at, backlog) = (Instant::now(), transfer.backlog_bytes);
+    let started_at = Instant::now();
+    let backlog = transfer.backlog_bytes;
     let mut must_interrupt = transfer.source == Source::InterruptedSnapshot;
     let mut bytes_max = backlog * 6 / 5;
     while is_behind() {
-        let (elapsed, sent) = (started_at.elapsed(), world.net.link_bytes());
+        let elapsed = started_at.elapsed();
+        let sent = world.net.link_bytes();
         ensure(elapsed < transfer.time_max(), || {
             format!("catch_up_rate: still behind after {elapsed:?} and {sent} bytes")
         })?;
@@ -179,7 +183,8 @@ async fn observe(
         )?;
         sleep(2 * POLL).await;
     }
-    let (elapsed, sent) = (started_at.elapsed(), world.net.link_bytes());
+    let elapsed = started_at.elapsed();
+    let sent = world.net.link_bytes();
     world
         .trace
         .record(&format!("caught up after {elapsed:?} and {sent} bytes"));

@@ -34,7 +34,8 @@ enum Exit {
 }
 
 pub(super) async fn run(script: &mut Script<'_>) -> Checked {
-    let (world, snapshot_log_bytes) = (script.world, script.pick(&[64 << 10, 64 << 20, 64 << 20]));
+    let world = script.world;
+    let snapshot_log_bytes = script.pick(&[64 << 10, 64 << 20, 64 << 20]);
     world.configure(move |config| {
         config.snapshot_log_bytes_min = snapshot_log_bytes;
         config.log_tail_bytes_max = 1024;
@@ -57,7 +58,8 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
 }
 
 async fn add_replica(script: &Script<'_>) -> Checked<usize> {
-    let (world, host) = (script.world, script.world.add_host());
+    let world = script.world;
+    let host = script.world.add_host();
     let leader = script.node(world.wait_leader().await);
     world.make_replica(host);
     script.start_new(host, &leader).await?;
@@ -99,13 +101,12 @@ fn damage_log(script: &mut Script<'_>, host: usize, damage: Damage) {
 
 /// Replication finds the damage, for a new replica or for a voter that the quorum needs.
 async fn damage_running_leader(script: &mut Script<'_>) -> Checked {
-    let (world, damage) = (
-        script.world,
-        script.pick(&[Damage::ZeroedSector, Damage::Unreadable]),
-    );
+    let world = script.world;
+    let damage = script.pick(&[Damage::ZeroedSector, Damage::Unreadable]);
     let leader = world.wait_leader().await;
     if script.voters == 3 && script.rng.random() {
-        let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let lagging = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         script.stop(lagging).await;
         script.fill(100_000, 20_000).await?;
         script.fill(4_000, 1_000).await?;
@@ -170,7 +171,8 @@ async fn damage_stopped_members(script: &mut Script<'_>) -> Checked {
 
 /// All voters return to copies of their directories, while a replica keeps the later writes.
 async fn roll_back(script: &mut Script<'_>) -> Checked {
-    let (world, voters) = (script.world, 0..script.voters);
+    let world = script.world;
+    let voters = 0..script.voters;
     let replica = add_replica(script).await?;
     world.settle().await;
     // After a restart from cold copies, the same leader can be elected in the same term twice.

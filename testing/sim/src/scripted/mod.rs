@@ -88,10 +88,8 @@ impl Script<'_> {
     async fn write(&mut self, bytes: usize) -> Checked {
         let mut value = vec![0; bytes];
         self.rng.fill(&mut value[..]);
-        let (key, value) = (
-            Bytes::from(format!("k{}", self.expected.len())),
-            Bytes::from(value),
-        );
+        let key = Bytes::from(format!("k{}", self.expected.len()));
+        let value = Bytes::from(value);
         let put = Command::Put(kv::put(key.clone(), value.clone()));
         let leader = self.node(self.world.wait_leader().await);
         let written = leader
@@ -176,14 +174,16 @@ impl Script<'_> {
 
     /// Returns whether the node served a linearizable read, and fails if that was wrong.
     async fn check_read(&self, node: &Node) -> Checked<bool> {
-        let (all, deadline) = (Range::new(KeyRange::all()), Instant::now() + 10 * POLL);
+        let all = Range::new(KeyRange::all());
+        let deadline = Instant::now() + 10 * POLL;
         let read = node.range(&Principal::Node, all, Consistency::Linearizable, deadline);
         let Ok((_header, Ok(result))) = read.await else {
             return Ok(false);
         };
         let actual = result.records.iter().map(|it| (&it.key, &it.value));
         ensure(actual.eq(&self.expected), || {
-            let (found, expected) = (result.records.len(), self.expected.len());
+            let found = result.records.len();
+            let expected = self.expected.len();
             format!(
                 "acknowledged_data: {node:?} serves {found} keys that differ from the {expected} written"
             )

@@ -34,12 +34,11 @@ pub(super) struct Results {
 
 impl Client {
     pub(super) async fn run(self, world: World, until: Instant) -> Results {
-        let (mut due, mut requests) = (Instant::now(), JoinSet::new());
+        let mut due = Instant::now();
+        let mut requests = JoinSet::new();
         while due < until {
-            let (node, key) = (
-                world.node(self.host),
-                format!("{}/{}", self.name, requests.len()),
-            );
+            let node = world.node(self.host);
+            let key = format!("{}/{}", self.name, requests.len());
             let request = async move {
                 let is_served = match node {
                     Some(node) => self.request(&node, &key).await,
@@ -74,10 +73,8 @@ impl Results {
     /// Checks that the requests of `period` were served at close to the client's rate.
     pub(super) fn check(&self, period: &Range<Instant>) -> Checked {
         let sent = self.requests.iter().filter(|(at, _)| period.contains(at));
-        let (count, served) = (
-            sent.clone().count(),
-            sent.filter(|(_, is_served)| *is_served).count(),
-        );
+        let count = sent.clone().count();
+        let served = sent.filter(|(_, is_served)| *is_served).count();
         assert!(count > 0, "the period must have requests");
         ensure(served * 100 >= count * SERVED_PERCENT_MIN, || {
             format!(

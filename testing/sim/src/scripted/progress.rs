@@ -119,7 +119,8 @@ pub(super) async fn run(script: &mut Script<'_>) -> Checked {
 }
 
 async fn observe(script: &mut Script<'_>, incident: Incident) -> Checked {
-    let (world, condition) = (script.world, incident.condition);
+    let world = script.world;
+    let condition = incident.condition;
     world.cluster(script.voters).await;
     for (from, to) in links(script) {
         world
@@ -230,7 +231,8 @@ async fn restart_with_less_memory(
 }
 
 fn impose(script: &Script<'_>, condition: Condition) {
-    let (world, net) = (script.world, &script.world.net);
+    let world = script.world;
+    let net = &script.world.net;
     let drop_large = |(from, to)| net.drop_large_frames(&world.address(from), &world.address(to));
     match condition {
         Condition::UnevenSyncs(tail) => {
@@ -281,7 +283,8 @@ async fn change_leader(script: &Script<'_>, incident: Incident) {
 
 /// Returns false if a host lacks an entry that the others had committed when its links broke.
 fn has_committed_entries(script: &Script<'_>, host: usize) -> bool {
-    let (last, nodes) = (script.node(host).status().last, script.world.running());
+    let last = script.node(host).status().last;
+    let nodes = script.world.running();
     let mut committed = nodes.iter().filter_map(|it| it.status().committed);
     committed.all(|id| Some(id.index) <= last)
 }

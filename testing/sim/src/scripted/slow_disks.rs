@@ -195,7 +195,8 @@ async fn change_leader(script: &Script<'_>, incident: Incident, leader: usize) {
 
 /// Writes a new key, and repeats that while its outcome is unknown.
 async fn write(script: &mut Script<'_>, host: usize, deadline: Instant) -> Checked {
-    let (node, started_at) = (script.node(host), Instant::now());
+    let node = script.node(host);
+    let started_at = Instant::now();
     let key = format!("k{}", script.expected.len());
     // The interrupted write has this key and value, whether or not it was applied.
     let key = if script.expected.is_empty() {

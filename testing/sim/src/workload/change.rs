@@ -73,10 +73,8 @@ impl Clients {
     pub(crate) async fn add_functions(&self, node: &Node) -> Result<(), NodeError> {
         for (name, text) in [("counter", COUNTER), ("extend", EXTEND)] {
             let module = wat::parse_str(text).expect("the module is well-formed");
-            let (principal, deadline) = (
-                self.unrestricted_principal(),
-                Instant::now() + REQUEST_TIMEOUT,
-            );
+            let principal = self.unrestricted_principal();
+            let deadline = Instant::now() + REQUEST_TIMEOUT;
             node.add_function(&principal, name, module.into(), deadline)
                 .await??;
         }
@@ -86,7 +84,8 @@ impl Clients {
     /// Runs a client that sends changes until `stop` is set. One in four sends no request IDs.
     pub(crate) async fn run_changes(self, nth: usize, stop: watch::Receiver<bool>) {
         let mut client = self.client(nth % 4 != 3);
-        let (world, mix) = (&self.shared.world, &self.shared.mix);
+        let world = &self.shared.world;
+        let mix = &self.shared.mix;
         let mut rng = StdRng::seed_from_u64(world.random());
         while !*stop.borrow() {
             // The clients wake up together, so that the leader chains their calls.
@@ -156,7 +155,8 @@ impl Clients {
             34..44 => (shared, Function::Append(format!("+{unique}").into())),
             44..49 => (shared, Function::SetIfAbsent(unique.into())),
             49..55 => {
-                let (set, removed) = (rng.random_range(0..3), rng.random_range(0..3));
+                let set = rng.random_range(0..3);
+                let removed = rng.random_range(0..3);
                 let patch = format!(
                     r#"{{"a{set}":{{"b{removed}":null,"b{}":{number}}}}}"#,
                     (removed + 1) % 3
@@ -245,8 +245,10 @@ impl Request for store::Change {
         node: &Node,
         deadline: Instant,
     ) -> Attempt<Self::Reply> {
-        let (principal, id) = (client.principal(node), client.request_id(node));
-        let (options, limits) = (WriteOptions::default(), Limits::default());
+        let principal = client.principal(node);
+        let id = client.request_id(node);
+        let options = WriteOptions::default();
+        let limits = Limits::default();
         let changed = node.change(&principal, self.clone(), id, options, &limits, deadline);
         match changed.await.and_then(|it| it.map_err(NodeError::from)) {
             // Faults rarely strike between a commit and its response, so some responses are dropped.

@@ -37,7 +37,8 @@ impl Clients {
 
     /// Records that `node` has just served a request.
     pub(super) fn on_served(&self, node: &Node, kind: Served) {
-        let (id, mut used) = (node.header(Revision(0)).member, self.learner_use());
+        let id = node.header(Revision(0)).member;
+        let mut used = self.learner_use();
         if node.is_learner() {
             *used.served.entry(kind).or_default() += 1;
             used.during_partitions += u64::from(self.shared.world.net.is_partitioned());

@@ -54,7 +54,8 @@ impl Proposer {
             sleep(REQUEST_TIMEOUT / 10).await;
             return None;
         };
-        let (generation, deadline) = (world.generation(host), Instant::now() + REQUEST_TIMEOUT);
+        let generation = world.generation(host);
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let principal = self.clients.unrestricted_principal();
         let kind = match command {
             Command::GrantLease(_) => Served::LeaseGrant,
@@ -83,7 +84,8 @@ impl LeaseClient for Proposer {
     const CLOCK_RESOLUTION: Duration = Duration::ZERO;
 
     async fn grant(&self, rng: &mut StdRng, suggested: Lease) -> Option<Lease> {
-        let (lease, ttl) = (suggested.id, suggested.ttl.as_secs() as i64);
+        let lease = suggested.id;
+        let ttl = suggested.ttl.as_secs() as i64;
         let grant = Command::GrantLease(GrantLease { lease, ttl });
         self.propose(rng, grant).await?.is_ok().then_some(suggested)
     }

@@ -17,10 +17,12 @@ use super::lease::Proposer;
 
 impl LockClient for Proposer {
     async fn acquire(&mut self, worker: &mut Worker, lease: Lease, renews: bool) -> Option<Grant> {
-        let (clients, world) = (&self.clients, &self.clients.shared.world);
+        let clients = &self.clients;
+        let world = &self.clients.shared.world;
         clients.lock_keys().insert(concurrency::key(NAME, lease.id));
         let (host, node) = clients.random_node(&mut worker.rng)?;
-        let (generation, deadline) = (world.generation(host), random_deadline(&mut worker.rng));
+        let generation = world.generation(host);
+        let deadline = random_deadline(&mut worker.rng);
         let pending = node.claim(request(NAME, lease.id), Some(deadline), false);
         let mut response = std::pin::pin!(pending.ok()?.wait());
         let result = loop {
@@ -38,7 +40,9 @@ impl LockClient for Proposer {
         // The response of a terminated process is lost.
         let granted = (world.generation(host) == generation).then_some(result.ok()?)?;
         clients.on_served(&node, Served::Lock);
-        let (key, token, at) = (granted.key, granted.token, granted.header.revision);
+        let key = granted.key;
+        let token = granted.token;
+        let at = granted.header.revision;
         world.trace.record(&format!("lock {token} at {at}"));
         Some(Grant { key, token, at })
     }

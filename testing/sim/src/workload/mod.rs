@@ -221,7 +221,8 @@ impl Clients {
     /// Runs a lease client until `stop` is set.
     pub async fn run_leases(self, nth: u32, stop: watch::Receiver<bool>) {
         let key = key(self.shared.mix.keys.max(1) + nth);
-        let (client, worker) = (self.client(false), self.worker(stop));
+        let client = self.client(false);
+        let worker = self.worker(stop);
         hstore_workload::lease::run(worker, Proposer::any_host(self), client, key).await;
     }
 
@@ -232,7 +233,8 @@ impl Clients {
 
     /// Runs a client that changes users and roles until `stop` is set.
     pub async fn run_auth_admin(self, stop: watch::Receiver<bool>) {
-        let (worker, admin) = (self.worker(stop), AuthAdmin::new(self));
+        let worker = self.worker(stop);
+        let admin = AuthAdmin::new(self);
         admin.workload().run(worker, admin).await;
     }
 
@@ -368,7 +370,8 @@ impl Clients {
 
     /// Returns the numbers of successful writes, including lock grants, and reads.
     pub fn counts(&self) -> (u64, u64) {
-        let (stats, grants) = (self.recorder().stats(), self.recorder().lock_grants());
+        let stats = self.recorder().stats();
+        let grants = self.recorder().lock_grants();
         (stats.writes + grants.len() as u64, stats.reads)
     }
 

@@ -29,7 +29,8 @@ pub(super) struct CheckedRenewals(AtomicU64);
 impl Clients {
     /// Runs a client that renews and abandons leases until `stop` is set.
     pub(crate) async fn run_renewals(self, stop: watch::Receiver<bool>) {
-        let (mut worker, leases) = (self.worker(stop), Proposer::running_host(self.clone()));
+        let mut worker = self.worker(stop);
+        let leases = Proposer::running_host(self.clone());
         while !worker.is_stopped() {
             worker.pause(50..1500).await;
             self.renew_and_abandon(&mut worker, &leases).await;
@@ -40,13 +41,15 @@ impl Clients {
         let rng = &mut worker.rng;
         let id = rng.random_range(1..=i64::MAX);
         let ttl = Duration::from_secs(rng.random_range(3..7));
-        let (mut expiry, mut is_unlogged) = (Instant::now() + ttl, false);
+        let mut expiry = Instant::now() + ttl;
+        let mut is_unlogged = false;
         if leases.grant(rng, Lease { id, ttl }).await.is_none() {
             return;
         }
         for _ in 0..rng.random_range(2..5) {
             sleep(rng.random_range(ttl / 10..ttl * 2 / 5)).await;
-            let (sent_at, last) = (Instant::now(), self.last_index());
+            let sent_at = Instant::now();
+            let last = self.last_index();
             match leases.renew(rng, id).await {
                 Some(true) => (expiry, is_unlogged) = (sent_at + ttl, self.last_index() == last),
                 Some(false) => return self.on_missing(id, expiry),

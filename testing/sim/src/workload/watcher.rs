@@ -214,7 +214,8 @@ impl Watcher {
         let watching = &clients.shared.mix.watching;
         let now = clients.recorder().stats().newest;
         let roll = self.rng.random_range(0..100);
-        let (past, edge) = (watching.past_percent, watching.edge_percent);
+        let past = watching.past_percent;
+        let edge = watching.edge_percent;
         if roll < past {
             Revision((now.0 - self.rng.random_range(0..PAST_MAX)).max(1))
         } else if roll < past + edge {
@@ -350,7 +351,8 @@ impl Watcher {
 
     fn on_delivery(&mut self, delivery: Delivery, watches: &mut [Watch], node: &Node) {
         let at = self.clients.recorder().now();
-        let (trace, client) = (self.clients.shared.world.trace.clone(), self.id);
+        let trace = self.clients.shared.world.trace.clone();
+        let client = self.id;
         let log = |message: String| trace.record(&format!("{client} {message}"));
         match delivery {
             Delivery::Created { id, revision } => {
@@ -423,7 +425,8 @@ impl Watcher {
                 };
                 log(format!("watch {} canceled: {reason:?}", watch.id));
                 watch.state = State::Closed;
-                let (mut compacted, mut denied) = (Revision(0), false);
+                let mut compacted = Revision(0);
+                let mut denied = false;
                 match reason {
                     CancelReason::Compacted { compacted: oldest } => compacted = oldest,
                     CancelReason::Denied(refusal) => {

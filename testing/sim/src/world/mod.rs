@@ -427,7 +427,8 @@ impl World {
 
     /// Gives one host the highest leader priority. The cluster must be healthy.
     pub(crate) async fn prefer_leader(&self, index: usize) {
-        let (node, priority) = (&self.running()[0], format!("{}=1", self.member(index).name));
+        let node = &self.running()[0];
+        let priority = format!("{}=1", self.member(index).name);
         let set = node.set_option(&Principal::Node, "leader-priority", Some(&priority), soon());
         set.await.expect("a healthy cluster accepts an option");
     }

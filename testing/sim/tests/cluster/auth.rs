@@ -46,7 +46,8 @@ fn etcd_14571_restarted_member_applies_missed_auth_change() {
             let access = [Access::Read, Access::ReadWrite][round];
             execute(&node, Command::Auth(grant("r", KEY, access))).await;
             for n in 0..if needs_snapshot { 100 } else { 1 } {
-                let (key, value) = (format!("k{round}-{n}"), "x".repeat(2000));
+                let key = format!("k{round}-{n}");
+                let value = "x".repeat(2000);
                 write(&node, &key, &value).await.unwrap();
                 expected.insert(Bytes::from(key), Bytes::from(value));
             }

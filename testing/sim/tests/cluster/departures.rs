@@ -84,7 +84,8 @@ fn voter_that_has_not_recovered_does_not_count() {
 fn node_that_missed_a_demotion_does_not_count_the_former_voter() {
     run(1, async |world| {
         let nodes = cluster(&world, 5).await;
-        let (own, demoted) = (world.id(1), world.id(2));
+        let own = world.id(1);
+        let demoted = world.id(2);
         world.net.refuse(&world.address(0), &world.address(1));
         assert_eq!(nodes[1].may_stop(&[own], soon()).await, Ok(true));
         let learner = SettingValue::Type(NodeType::Learner);

@@ -126,7 +126,8 @@ impl Model {
 
     /// Returns the number of states, or a violation.
     fn explore(self) -> Result<usize, &'static str> {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![State::default()]);
+        let mut seen = BTreeSet::new();
+        let mut open = vec![State::default()];
         while let Some(mut state) = open.pop() {
             self.announce(&mut state);
             if seen.contains(&state) {
@@ -213,7 +214,8 @@ impl Model {
                 return Err("stale read");
             }
             for len in 1..=leader.log.len().min(state.committed.len()) {
-                let (proposed, applied) = (leader.log.prefix(len), state.committed.prefix(len));
+                let proposed = leader.log.prefix(len);
+                let applied = state.committed.prefix(len);
                 if (proposed.last() == applied.last() || !self.requires(Condition::SameEntry))
                     && proposed != applied
                 {
@@ -225,7 +227,8 @@ impl Model {
     }
 
     fn elect(self, state: State, node: usize, open: &mut Vec<State>) {
-        let (log, term) = (state.nodes[node].log, state.term + 1);
+        let log = state.nodes[node].log;
+        let term = state.term + 1;
         // At the start, node 0 stands for every voter that is not replaced.
         if term > self.terms || term == 1 && node != 0 && (node, self.nodes) != (2, 4) {
             return;
@@ -252,7 +255,8 @@ impl Model {
     fn follow(self, state: State, node: usize, open: &mut Vec<State>) {
         let own = state.nodes[node];
         if self.has_crashes {
-            let (mut synced, mut crashed) = (state, state);
+            let mut synced = state;
+            let mut crashed = state;
             synced.nodes[node].synced = own.log.len().min(own.synced + 1);
             crashed.nodes[node].log = own.log.prefix(own.synced);
             crashed.accept(node, own.term);
@@ -262,7 +266,8 @@ impl Model {
             let leader = state.leaders[usize::from(term)];
             let first = if term == own.term { own.matched + 1 } else { 0 };
             for len in (first..=leader.log.len()).filter(|_| leader.node != node) {
-                let (mut next, log) = (state, leader.log.prefix(len));
+                let mut next = state;
+                let log = leader.log.prefix(len);
                 if term > own.term {
                     next.accept(node, term);
                 }
@@ -294,10 +299,8 @@ impl Model {
             .into_iter()
             .filter(|it| log.len() < self.entries && (*it == 0 || may_change))
         {
-            let (mut next, log) = (
-                state,
-                Log(log.0 | u16::from(term + kind) << (4 * log.len())),
-            );
+            let mut next = state;
+            let log = Log(log.0 | u16::from(term + kind) << (4 * log.len()));
             (next.nodes[node].log, next.nodes[node].matched) = (log, log.len());
             next.leaders[usize::from(term)].log = log;
             open.push(next);

@@ -117,7 +117,8 @@ fn idle_cluster_names_a_link_that_loses_large_packets_and_avoids_it() {
 fn transfer_waits_for_a_lagging_voter_without_pausing_writes() {
     run(4, async |world| {
         let nodes = world.cluster(3).await;
-        let (leader, target) = (&nodes[0], world.id(2));
+        let leader = &nodes[0];
+        let target = world.id(2);
         world.kill(2).await;
         fill(leader, 20, 50_000).await;
         let link = LinkSpec {
@@ -346,7 +347,8 @@ fn founder_whose_log_has_lost_the_joins_does_not_continue_alone() {
     run(8, async |world| {
         let founder = world.bootstrap().await;
         write(&founder, "k", "old").await.unwrap();
-        let (old, dir) = (world.disk(0).copy(), data_dir().join("wal"));
+        let old = world.disk(0).copy();
+        let dir = data_dir().join("wal");
         let hosts = [world.add_host(), world.add_host()];
         for host in hosts {
             world.join(host, &founder).await;

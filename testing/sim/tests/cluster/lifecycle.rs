@@ -30,7 +30,8 @@ fn writes_through_every_node_converge() {
         let mut expected = BTreeMap::new();
         for round in 0..20 {
             for (host, node) in nodes.iter().enumerate() {
-                let (key, value) = (format!("k{round}-{host}"), format!("v{round}"));
+                let key = format!("k{round}-{host}");
+                let value = format!("v{round}");
                 write(node, &key, &value).await.unwrap();
                 expected.insert(Bytes::from(key), Bytes::from(value));
             }

@@ -68,7 +68,8 @@ fn isolated_waiter_acquires_lock_only_after_healing() {
     run(64, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.wait_leader().await;
-        let (isolated, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        let isolated = (leader + 1) % 3;
+        let healthy = (leader + 2) % 3;
         grant_lease(&nodes[healthy], 1, 600).await;
         grant_lease(&nodes[healthy], 2, 600).await;
         let first = enqueue(&nodes[healthy], 1, None).await;
@@ -89,7 +90,8 @@ fn timed_out_waiter_key_is_deleted_when_quorum_returns() {
     run(65, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.wait_leader().await;
-        let (isolated, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        let isolated = (leader + 1) % 3;
+        let healthy = (leader + 2) % 3;
         grant_lease(&nodes[isolated], 1, 600).await;
         grant_lease(&nodes[isolated], 2, 600).await;
         let first = enqueue(&nodes[healthy], 1, None).await;
@@ -145,10 +147,8 @@ fn only_the_leader_hands_a_lock_over_without_a_round_trip() {
             grant_lease(&nodes[0], lease, 600).await;
         }
         let first = enqueue(&nodes[0], 1, None).await.wait().await.unwrap();
-        let (second, third) = (
-            enqueue(&nodes[0], 2, None).await,
-            enqueue(&nodes[1], 3, None).await,
-        );
+        let second = enqueue(&nodes[0], 2, None).await;
+        let third = enqueue(&nodes[1], 3, None).await;
         sleep(Duration::from_secs(1)).await;
         nodes[0]
             .resign(&Principal::Anonymous, &first.key, first.token, soon())

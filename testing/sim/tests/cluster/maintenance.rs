@@ -93,7 +93,8 @@ fn manual_alarm_survives_restarts_until_cleared() {
         node.caught_up(soon()).await.unwrap();
         assert_eq!(alarms(&node), [raised]);
         assert_eq!(try_write(&node, "k", "v").await, Err(Refusal::NoSpace));
-        let (kind, id) = (raised.kind, raised.node);
+        let kind = raised.kind;
+        let id = raised.node;
         let clear = AlarmChange::Clear { kind, node: id };
         assert_eq!(change_alarm(&node, clear).await, [raised]);
         assert_eq!(change_alarm(&node, clear).await, []);

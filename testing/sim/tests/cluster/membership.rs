@@ -208,7 +208,8 @@ fn removal_that_would_lose_quorum_is_rejected() {
     run(45, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.wait_leader().await;
-        let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
+        let dead = (leader + 1) % 3;
+        let alive = (leader + 2) % 3;
         world.crash(dead).await;
         sleep(Duration::from_secs(3)).await;
         let alive_id = world.id(alive);

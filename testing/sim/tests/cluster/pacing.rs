@@ -73,7 +73,8 @@ fn follower_that_syncs_late_takes_over_without_delay() {
     run(1, async |world| {
         let nodes = steady_cluster(&world, 3).await;
         let pairs = fill(&nodes[0], 5, 2).await;
-        let (started_at, successor) = (Instant::now(), world.id(2));
+        let started_at = Instant::now();
+        let successor = world.id(2);
         let leader = nodes[0].transfer_leader(Some(successor), soon()).await;
         assert_eq!(leader, Ok(successor));
         assert!(started_at.elapsed() < Duration::from_millis(100));

@@ -100,7 +100,8 @@ fn poorly_connected_or_slow_voter_is_not_preferred() {
     for is_slow in [false, true] {
         run(1, async |world| {
             let nodes = cluster(&world, 3).await;
-            let (before, sync) = (term(&nodes[0]), Duration::from_millis(600));
+            let before = term(&nodes[0]);
+            let sync = Duration::from_millis(600);
             if is_slow {
                 world.disk_latency(2).slow(sync, sync);
             } else {

@@ -58,7 +58,8 @@ fn check_partition(seed: u64, size: usize, fault: Fault, cuts: &[(usize, usize)]
     run(seed, async |world| {
         let nodes = cluster(&world, size).await;
         for (from, to) in cuts {
-            let (from, to) = (world.address(*from), world.address(*to));
+            let from = world.address(*from);
+            let to = world.address(*to);
             match fault {
                 Fault::DropPackets => drop(world.net.add_rule(Rule::Cut { from, to })),
                 Fault::BlockConnections => world.net.block_connections(&from, &to),

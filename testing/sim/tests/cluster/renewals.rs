@@ -40,7 +40,8 @@ async fn cluster(world: &World, size: usize) -> Vec<Node> {
 
 /// Renews `LEASE` through `host`, checks that nothing was logged, and returns the time of sending.
 async fn renew_unlogged(nodes: &[Node], host: usize) -> Instant {
-    let (sent_at, last) = (Instant::now(), nodes[0].status().last);
+    let sent_at = Instant::now();
+    let last = nodes[0].status().last;
     renew(&nodes[host], LEASE).await;
     assert_eq!(nodes[0].status().last, last);
     sent_at

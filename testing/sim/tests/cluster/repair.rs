@@ -22,7 +22,8 @@ async fn roll_back(world: &World, leader: &Node) {
 /// Restarts node 2 whenever it stops, until it has replaced its old member.
 async fn supervise_replacement(world: &World, leader: &Node) -> Node {
     leader.caught_up(soon()).await.unwrap();
-    let (old, deadline) = (world.id(2), soon());
+    let old = world.id(2);
+    let deadline = soon();
     loop {
         assert!(Instant::now() < deadline, "the old member was not replaced");
         if world.node(2).is_none() || world.stop_reason(2).is_some() {
@@ -116,7 +117,8 @@ fn cloned_directory_is_rejected_while_the_original_runs() {
             let nodes = world.cluster(3).await;
             world.settle().await;
             let before = membership(&nodes[2]);
-            let (clone, original) = (world.add_host(), world.address(2));
+            let clone = world.add_host();
+            let original = world.address(2);
             world.swap_disk(clone, world.disk(2).copy());
             match obstacle {
                 "cannot reach the original" => {
@@ -222,7 +224,8 @@ fn leader_rebuilds_a_damaged_or_missing_snapshot() {
             fill(&leader, 40, 2000).await;
             until("the log is purged", || leader.status().purged).await;
             sleep(Duration::from_secs(1)).await;
-            let (disk, dir) = (world.disk(0), data_dir().join("snapshots"));
+            let disk = world.disk(0);
+            let dir = data_dir().join("snapshots");
             let (newest, _header) = newest_valid(&disk, &dir).unwrap().snapshot.unwrap();
             let len = disk.open(&newest, OpenMode::Read).unwrap().len().unwrap();
             match percent {
@@ -252,7 +255,8 @@ fn segment_repair_waits_for_a_missed_compaction() {
         }
         let node = world.start(2).await;
         node.caught_up(soon()).await.unwrap();
-        let (disk, dir) = (world.disk(2), data_dir().join("snapshots/segments"));
+        let disk = world.disk(2);
+        let dir = data_dir().join("snapshots/segments");
         assert!(disk.flip(&dir.join(&disk.list(&dir).unwrap()[0]), 40, 1));
         node.start_scrub().unwrap();
         wait_for("the segment is repaired", || {

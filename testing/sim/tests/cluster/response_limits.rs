@@ -14,7 +14,8 @@ fn oversized_history_reports_the_response_limit() {
         for _ in 0..10 {
             write(node, "k", &"v".repeat(1000)).await.unwrap();
         }
-        let (user, all) = (Principal::Node, Revision(0));
+        let user = Principal::Node;
+        let all = Revision(0);
         let history = |limit| node.history(&user, "k".into(), limit, all, Linearizable, soon());
         let error = history(0).await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::RequestTooLarge);

@@ -13,7 +13,8 @@ async fn upgraded_cluster(world: &World, length: &str) {
     world.prepare_bootstrap(world.add_host());
     world.start(0).await;
     world.kill(0).await;
-    let (disk, dir) = (world.disk(0), data_dir());
+    let disk = world.disk(0);
+    let dir = data_dir();
     let mut identity = Identity::read(&disk, &dir).unwrap().unwrap();
     identity.stage = Stage::Member;
     identity.write(&disk, &dir).unwrap();
@@ -80,7 +81,8 @@ fn finish_needs_every_member_and_enables_waiting_features() {
     run(2, async |world| {
         upgraded_cluster(&world, "hold").await;
         let leader = world.wait_leader().await;
-        let (follower, absent) = (world.node((leader + 1) % 3).unwrap(), (leader + 2) % 3);
+        let follower = world.node((leader + 1) % 3).unwrap();
+        let absent = (leader + 2) % 3;
         let feature = || follower.await_cluster_version(ClusterVersion::SUPPORTED, soon());
         let error = feature().await.unwrap_err().to_string();
         assert!(error.contains("hstore-server upgrade finish"), "{error}");

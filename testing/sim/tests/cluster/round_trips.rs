@@ -75,7 +75,8 @@ fn responses_in_flight_do_not_confirm_a_later_read() {
         // Entries overlap only between distant members.
         world.net.add_round_trip(ROUND_TRIP / 10);
         sleep(Duration::from_secs(3)).await;
-        let (leader, followers) = (world.address(0), [1, 2].map(|it| world.address(it)));
+        let leader = world.address(0);
+        let followers = [1, 2].map(|it| world.address(it));
         for from in followers.clone() {
             world.net.set_latency(from, leader.clone(), 2 * ROUND_TRIP);
         }
@@ -153,10 +154,8 @@ fn read_ends_when_the_announced_entries_are_discarded() {
             .await;
             world.net.heal();
         };
-        let (announced, deadline) = (
-            nodes[0].status().last,
-            Instant::now() + Duration::from_secs(30),
-        );
+        let announced = nodes[0].status().last;
+        let deadline = Instant::now() + Duration::from_secs(30);
         let reading = async { (nodes[0].caught_up(deadline).await, nodes[0].status().last) };
         let ((result, last), ()) = futures::join!(reading, discard);
         assert!(

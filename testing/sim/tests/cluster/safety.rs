@@ -13,7 +13,8 @@ async fn load(world: &World, writer: usize, count: usize) -> BTreeMap<Bytes, Byt
     for n in 0..count {
         let running = world.running();
         let node = &running[(writer + n) % running.len()];
-        let (key, value) = (format!("w{writer}-{n}"), format!("v{n}"));
+        let key = format!("w{writer}-{n}");
+        let value = format!("v{n}");
         let deadline = Instant::now() + Duration::from_secs(5);
         if write_by(node, &key, &value, deadline).await.is_ok() {
             acknowledged.insert(Bytes::from(key), Bytes::from(value));

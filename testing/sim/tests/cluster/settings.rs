@@ -154,7 +154,8 @@ fn demotion_of_last_or_required_voter_is_rejected() {
     run(122, async |world| {
         let nodes = world.cluster(3).await;
         let leader = world.wait_leader().await;
-        let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let down = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let learner = || SettingValue::Type(NodeType::Learner);
         world.crash(down).await;
         // Detecting an unreachable node takes an election timeout.
@@ -296,7 +297,8 @@ fn wiped_node_replaces_its_renamed_member() {
         let nodes = world.cluster(3).await;
         let wiped = (world.wait_leader().await + 1) % 3;
         let other = (wiped + 1) % 3;
-        let (old, peer) = (world.id(wiped), nodes[other].clone());
+        let old = world.id(wiped);
+        let peer = nodes[other].clone();
         rename(&peer, world.id(wiped), "a").await;
         // Give another member the wiped node's startup name. That member must not be replaced.
         let own = world.member(wiped).name;

@@ -53,7 +53,8 @@ pub(crate) async fn read(
     consistency: Consistency,
     timeout: Duration,
 ) -> Result<(Revision, Vec<Record>), NodeError> {
-    let (range, deadline) = (Range::new(KeyRange::all()), Instant::now() + timeout);
+    let range = Range::new(KeyRange::all());
+    let deadline = Instant::now() + timeout;
     let read = node.range(&Principal::Node, range, consistency, deadline);
     let (header, result) = read.await?;
     Ok((header.revision, result.unwrap().records))
@@ -63,7 +64,8 @@ pub(crate) async fn read(
 pub(crate) async fn fill(node: &Node, count: usize, bytes: usize) -> BTreeMap<Bytes, Bytes> {
     let mut pairs = BTreeMap::new();
     for n in 0..count {
-        let (key, value) = (format!("k{n}"), "v".repeat(bytes));
+        let key = format!("k{n}");
+        let value = "v".repeat(bytes);
         write(node, &key, &value).await.unwrap();
         pairs.insert(key.into(), value.into());
     }
@@ -98,7 +100,8 @@ pub(crate) async fn enable_auth(node: &Node, keys: KeyRange, access: Access) {
 
 /// Returns a user at the node's current auth revision.
 pub(crate) fn user(node: &Node, name: &str) -> Principal {
-    let (name, revision) = (name.into(), node.auth().revision());
+    let name = name.into();
+    let revision = node.auth().revision();
     Principal::User(Identity { name, revision })
 }
 

@@ -45,7 +45,8 @@ fn node_stops_at_a_committed_entry_that_it_does_not_understand() {
         run(1, async |world| {
             write(&world.bootstrap().await, "k", "v").await.unwrap();
             world.kill(0).await;
-            let (disk, dir) = (Arc::new(world.disk(0)), data_dir().join("wal"));
+            let disk = Arc::new(world.disk(0));
+            let dir = data_dir().join("wal");
             let (mut wal, recovered) = Wal::open(disk, &dir, WalOptions::default()).unwrap();
             let last = recovered.last.unwrap();
             let id = LogId {

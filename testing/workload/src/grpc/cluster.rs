@@ -81,7 +81,8 @@ async fn dispatch(client: &Client, call: Call) -> Result<(Revision, Reply), Erro
         Call::Compact(compact) => Ok((client.compact(compact.revision).await?, Reply::Compact)),
         Call::Delete(delete) => {
             let response = client.delete(delete.keys).await?;
-            let (deleted, previous) = (response.value, Vec::new());
+            let deleted = response.value;
+            let previous = Vec::new();
             Ok((response.revision, Reply::Delete { deleted, previous }))
         }
         Call::Put(put) => {

@@ -21,7 +21,8 @@ impl LockClient for ClusterClient {
     async fn acquire(&mut self, worker: &mut Worker, lease: Lease, renews: bool) -> Option<Grant> {
         let key = concurrency::key(NAME, lease.id);
         let token = self.enqueue(worker, key.clone(), lease.id).await;
-        let (deadline, mut renewed_at) = (random_deadline(&mut worker.rng), Instant::now());
+        let deadline = random_deadline(&mut worker.rng);
+        let mut renewed_at = Instant::now();
         while let Some(token) = token
             && Instant::now() < deadline
             && !worker.is_stopped()

@@ -92,7 +92,8 @@ impl NodeClient {
     pub async fn read_log(&self, keys: &[Bytes]) -> Result<(Log, Revision)> {
         let mut client =
             HistoryClient::new(self.channel.clone()).max_decoding_message_size(PAGE_BYTES_MAX);
-        let (mut log, mut revision) = (Log::new(), Revision(0));
+        let mut log = Log::new();
+        let mut revision = Revision(0);
         for key in keys {
             let mut next = Some(0);
             while let Some(before_revision) = next {

@@ -118,7 +118,8 @@ impl Watcher {
             Err(error) => return self.on_error(recorder, &error, final_writes.borrow().is_some()),
         };
         self.next = first;
-        let (at, revision) = (recorder.now(), Revision(first.0 - 1));
+        let at = recorder.now();
+        let revision = Revision(first.0 - 1);
         recorder.watch_message(self.id, WatchMessage::Created { at, revision });
         loop {
             let writes = final_writes.borrow_and_update().clone();
@@ -141,7 +142,8 @@ impl Watcher {
     }
 
     fn record_batch(&mut self, recorder: &SharedRecorder, batch: Batch) {
-        let (at, revision) = (recorder.now(), batch.revision);
+        let at = recorder.now();
+        let revision = batch.revision;
         self.next = self.next.max(revision.next());
         let events = batch.changes.into_iter().map(event).collect();
         recorder.watch_message(
@@ -198,7 +200,8 @@ impl Watcher {
             error if !is_healed && error.code().is_retryable() => return Ok(()),
             _ => Revision(0),
         };
-        let (at, revision) = (recorder.now(), self.next);
+        let at = recorder.now();
+        let revision = self.next;
         recorder.watch_message(
             self.id,
             WatchMessage::Canceled {
@@ -253,10 +256,8 @@ mod tests {
     #[test]
     fn watch_error_is_a_violation_unless_retryable_during_faults() {
         let is_violation = |code: ErrorCode, is_healed: bool| {
-            let (recorder, spec) = (
-                SharedRecorder::new(Duration::default),
-                WatchSpec::new(KeyRange::all()),
-            );
+            let recorder = SharedRecorder::new(Duration::default);
+            let spec = WatchSpec::new(KeyRange::all());
             let watcher = Watcher {
                 id: recorder.watch(ClientId(1), spec.clone()),
                 spec,
@@ -265,7 +266,8 @@ mod tests {
                 until: Instant::now(),
             };
             recorder.open_stream(watcher.id, Revision(0));
-            let (at, revision) = (recorder.now(), Revision(1));
+            let at = recorder.now();
+            let revision = Revision(1);
             recorder.watch_message(watcher.id, WatchMessage::Created { at, revision });
             let message = String::new();
             let result = watcher.on_error(&recorder, &Error::refused(code, message), is_healed);

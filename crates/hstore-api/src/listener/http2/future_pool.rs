@@ -264,7 +264,8 @@ mod tests {
         let waker = Waker::from(Arc::clone(&driver));
         let mut context = Context::from_waker(&waker);
         let wakers: RefCell<Vec<Waker>> = RefCell::default();
-        let (polls, may_finish) = (Cell::new(0), Cell::new(false));
+        let polls = Cell::new(0);
+        let may_finish = Cell::new(false);
         let new_future = || -> TestFuture<'_> {
             Box::pin(poll_fn(|context| {
                 polls.set(polls.get() + 1);
@@ -323,9 +324,11 @@ mod tests {
     #[test]
     fn burst_allocations_are_freed_while_pool_is_in_use() {
         let mut context = Context::from_waker(Waker::noop());
-        let (may_finish, keep_alive) = (Cell::new(false), Cell::new(true));
+        let may_finish = Cell::new(false);
+        let keep_alive = Cell::new(true);
         let new_future = |long_lived: bool| -> TestFuture<'_> {
-            let (may_finish, keep_alive) = (&may_finish, &keep_alive);
+            let may_finish = &may_finish;
+            let keep_alive = &keep_alive;
             Box::pin(poll_fn(move |context| {
                 context.waker().wake_by_ref();
                 let is_done = may_finish.get() && !(long_lived && keep_alive.get());
@@ -367,8 +370,10 @@ mod tests {
         const UPDATES: usize = 20_000;
         let published = AtomicUsize::new(0);
         // The last update whose wakeup has completed, and the last one followed by a poll.
-        let (woken, polled) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let (observed, slot_waker) = (Cell::new(0), RefCell::new(None));
+        let woken = AtomicUsize::new(0);
+        let polled = AtomicUsize::new(0);
+        let observed = Cell::new(0);
+        let slot_waker = RefCell::new(None);
         let mut pool = FuturePool::new();
         pool.push(poll_fn(|context| {
             observed.set(published.load(Ordering::Acquire));
@@ -421,7 +426,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_pool_frees_its_slots() {
-        let (mut pool, start) = (FuturePool::new(), tokio::time::Instant::now());
+        let mut pool = FuturePool::new();
+        let start = tokio::time::Instant::now();
         for _ in 0..3 {
             pool.push(std::future::ready(()));
         }

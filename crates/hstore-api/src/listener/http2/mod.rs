@@ -360,7 +360,8 @@ mod tests {
             slot: Arc::new(ConnectionSlots::new().register()),
             budget: SendBudget::new(0),
         };
-        let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let shutdown = CancellationToken::new();
         drop(tasks.spawn(serve(stream, client, tasks.clone(), shutdown)));
     }
 

@@ -104,7 +104,8 @@ impl Members {
         });
         let mut failures = Vec::new();
         for (position, member) in order {
-            let (url, left) = (&member.url, member.state().left.clone());
+            let url = &member.url;
+            let left = member.state().left.clone();
             await_lookup(&[url]).await;
             match timeout(TIMEOUT, Sender::open(url, &self.security, is_rpc, windows)).await {
                 Ok(Ok(sender)) => {
@@ -162,7 +163,9 @@ impl Members {
     }
 
     async fn follow(&self, member: &Member) {
-        let (mut connection, mut behind_since, mut is_left) = (None, None, false);
+        let mut connection = None;
+        let mut behind_since = None;
+        let mut is_left = false;
         loop {
             if connection.is_none() {
                 await_lookup(&[&member.url]).await;

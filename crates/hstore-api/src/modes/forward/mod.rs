@@ -306,7 +306,8 @@ impl Forwarding {
 
     /// Returns the reason if a request cannot be forwarded faithfully.
     fn check(&self, request: &Request<RequestBody>, is_rpc: bool) -> Result<(), &'static str> {
-        let (headers, path) = (request.headers(), request.uri().path());
+        let headers = request.headers();
+        let path = request.uri().path();
         // With users and client certificates, etcd's gateway refuses any that has a common name.
         let needs_certificate = if is_rpc {
             !has_token(headers) && Method::find(path).is_none_or(|it| it.audit != Audit::Login)
@@ -377,7 +378,8 @@ impl Call {
         let body = self
             .wait(Limited::new(body, RESPONSE_BYTES_MAX).collect().boxed())
             .await?;
-        let (trailers, data) = (body.trailers().cloned(), body.to_bytes());
+        let trailers = body.trailers().cloned();
+        let data = body.to_bytes();
         let data = member_status::with_member_id(&data, member_id, self.is_rpc).unwrap_or(data);
         let frames = [Frame::data(data)]
             .into_iter()

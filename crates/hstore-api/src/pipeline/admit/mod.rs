@@ -33,7 +33,8 @@ pub(crate) fn check(
     options: &ApiConfig,
     method: &Method,
 ) -> Result<(), Status> {
-    let (access, path) = (&caller.access, method.path);
+    let access = &caller.access;
+    let path = method.path;
     if matches!(access, Access::Plaintext) {
         return Err(tls_required());
     }

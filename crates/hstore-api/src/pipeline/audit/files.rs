@@ -144,10 +144,8 @@ impl AuditLog {
         {
             write!(line, ",\"{name}\":{value}").expect("a string can grow");
         }
-        let (line, index) = (
-            hstore_term::escape::lines(&line).into_owned(),
-            kind as usize,
-        );
+        let line = hstore_term::escape::lines(&line).into_owned();
+        let index = kind as usize;
         let queued = &self.shared.queued_bytes[index];
         if queued.load(Ordering::Relaxed) > QUEUED_BYTES_MAX {
             self.shared.omitted[index].fetch_add(1, Ordering::Relaxed);
@@ -262,7 +260,8 @@ impl Writer {
 fn timestamp() -> String {
     let now = OffsetDateTime::UNIX_EPOCH + hstore_term::clock::now();
     let (year, month, day) = now.to_calendar_date();
-    let (month, (hour, minute, second, milli)) = (u8::from(month), now.to_hms_milli());
+    let month = u8::from(month);
+    let (hour, minute, second, milli) = now.to_hms_milli();
     format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
 }
 
@@ -329,7 +328,8 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("audit");
         fs::write(&dir, "not a directory").unwrap();
-        let (log, line) = (AuditLog::default(), || r#"{"a":1"#.to_owned());
+        let log = AuditLog::default();
+        let line = || r#"{"a":1"#.to_owned();
         let writer = Writer {
             dir: dir.clone(),
             file_bytes_max: 1000,

@@ -137,7 +137,8 @@ impl Auditor {
         error: Option<ErrorCode>,
     ) {
         let details = [("forwarded_to".to_owned(), node.to_string().into())];
-        let (principal, result) = (self.principal(headers), error.map_or(OK, ErrorCode::as_str));
+        let principal = self.principal(headers);
+        let result = error.map_or(OK, ErrorCode::as_str);
         self.record(
             Kind::Changes,
             &principal,

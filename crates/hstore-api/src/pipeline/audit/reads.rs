@@ -202,7 +202,8 @@ impl CallAuditor {
         examined: &[KeyRange],
     ) {
         self.record_reads(Reads::Values, result, |prefixes| {
-            let (mut listed, mut more) = (Vec::new(), None::<Remainder<'a>>);
+            let mut listed = Vec::new();
+            let mut more = None::<Remainder<'a>>;
             for Read(key, revision) in returned.into_iter().filter(|it| prefixes.contain(it.0)) {
                 if listed.len() < ITEMS_MAX {
                     listed.push(json!({ "key": text(key), "mod_revision": revision.0 }));
@@ -256,7 +257,9 @@ struct Remainder<'a> {
 
 impl<'a> Remainder<'a> {
     fn new(key: &'a Bytes) -> Remainder<'a> {
-        let (count, first, last) = (0, key, key);
+        let count = 0;
+        let first = key;
+        let last = key;
         Remainder { count, first, last }
     }
 

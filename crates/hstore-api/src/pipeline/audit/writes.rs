@@ -124,7 +124,9 @@ impl AuditLog {
     pub(crate) fn record_lease_ends(self: &Arc<AuditLog>, node: &Node) {
         let log = Arc::downgrade(self);
         node.observe_lease_ends(move |store, end| {
-            let (options, mut count, mut found) = (store.options(), 0, Vec::new());
+            let options = store.options();
+            let mut count = 0;
+            let mut found = Vec::new();
             let prefixes = Prefixes::of(&options, &AUDIT_PREFIXES);
             for prefix in prefixes.into_iter().flat_map(Prefixes::disjoint) {
                 let (all, first) =

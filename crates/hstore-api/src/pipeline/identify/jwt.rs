@@ -61,7 +61,9 @@ impl Payload {
 pub(crate) async fn issue(claims: &Claims, key: Arc<JwtKey>) -> Result<String, Status> {
     let header = json!({"alg": key.algorithm(), "typ": "JWT"});
     // The expiry is rounded up, so that a token with a lifetime of one second is usable.
-    let (name, revision, expires_s) = (&*claims.name, claims.revision.0, claims.expires_s + 1);
+    let name = &*claims.name;
+    let revision = claims.revision.0;
+    let expires_s = claims.expires_s + 1;
     let payload = json!({"exp": expires_s, "revision": revision, "username": name});
     let parts = [header, payload].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let signed = tokio::task::spawn_blocking(move || {

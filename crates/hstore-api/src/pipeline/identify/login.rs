@@ -133,7 +133,8 @@ impl Logins {
                 Verdict::Verify => {
                     // Other attempts may fail while this one is in the hasher's queue.
                     let admit = || self.throttle.admit(guess);
-                    let (password, hash) = (password.clone(), hash.clone());
+                    let password = password.clone();
+                    let hash = hash.clone();
                     let verified = self.hasher.verify(password, hash, deadline, admit).await?;
                     let Some(is_match) = verified else { continue };
                     let is_valid = is_match && hash_of(name).is_some();

@@ -115,7 +115,8 @@ impl PasswordHasher {
         deadline: Instant,
         admit: impl FnOnce() -> bool,
     ) -> Result<Option<bool>, Status> {
-        let (verified, arrived_at) = (self.verified(), Instant::now());
+        let verified = self.verified();
+        let arrived_at = Instant::now();
         let permit = self.enqueue(deadline).await?;
         if !admit() {
             return Ok(None);
@@ -253,7 +254,8 @@ impl Phc {
         let memory = &mut memory[..blocks];
         let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
         let mut hash = vec![0; len];
-        let (password, salt) = (password.as_bytes(), &self.salt);
+        let password = password.as_bytes();
+        let salt = &self.salt;
         let hashed = argon2.hash_password_into_with_memory(password, salt, &mut hash, memory);
         hashed.ok().map(|()| hash)
     }
@@ -285,7 +287,9 @@ impl Phc {
         let (passes, rest) = rest.split_once(",p=")?;
         let mut parts = rest.split('$');
         let mut next = || parts.next();
-        let (lanes, salt, hash) = (next()?, next()?, next()?);
+        let lanes = next()?;
+        let salt = next()?;
+        let hash = next()?;
         let number = |text: &str, max: u32| text.parse().ok().filter(|number| *number <= max);
         let phc = Phc {
             memory_kib: number(memory_kib, MEMORY_KIB_MAX)?,
@@ -345,7 +349,8 @@ mod tests {
     }
 
     async fn is_accepted(password: &str, hash: &PasswordHash) -> bool {
-        let (passwords, hash) = (PasswordHasher::default(), Some(hash.clone()));
+        let passwords = PasswordHasher::default();
+        let hash = Some(hash.clone());
         let result = passwords.verify(plain(password), hash, deadline(), || true);
         result.await.unwrap().unwrap()
     }
@@ -366,7 +371,8 @@ mod tests {
     #[tokio::test]
     async fn long_password_is_not_truncated_by_bcrypt() {
         let prefix = "p".repeat(bcrypt::PASSWORD_BYTES_MAX);
-        let (passwords, password) = (PasswordHasher::default(), format!("{prefix}1"));
+        let passwords = PasswordHasher::default();
+        let password = format!("{prefix}1");
         let hash = passwords.hash(plain(&password), Some(10), deadline()).await;
         let hash = hash.unwrap();
         assert!(is_accepted(&password, &hash).await);

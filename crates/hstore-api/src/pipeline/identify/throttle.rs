@@ -72,7 +72,8 @@ struct Entry {
 impl Throttle {
     pub(crate) fn check(&self, guess: Guess) -> Verdict {
         let entries = self.lock();
-        let (user, address) = (entries.get(&guess.user), entries.get(&guess.address));
+        let user = entries.get(&guess.user);
+        let address = entries.get(&guess.address);
         if user.is_some_and(|user| user.refused.contains(&guess.password)) {
             return Verdict::Refuse;
         }
@@ -109,7 +110,8 @@ impl Throttle {
     }
 
     fn update(&self, key: Key, change: impl FnOnce(&mut Entry)) {
-        let (mut entries, now) = (self.lock(), Instant::now());
+        let mut entries = self.lock();
+        let now = Instant::now();
         if entries.len() >= ENTRIES_MAX
             && !entries.contains_key(&key)
             && let Some((&oldest, _)) = entries.iter().min_by_key(|(_, entry)| entry.updated_at)
@@ -172,7 +174,8 @@ mod tests {
 
     /// Logs in from host 1, and returns the delay in milliseconds.
     async fn delay(throttle: &Throttle, name: &str, password: &str) -> u128 {
-        let (guess, start) = (guess(1, name, password), Instant::now());
+        let guess = guess(1, name, password);
+        let start = Instant::now();
         if let Verdict::WaitUntil(end) = throttle.check(guess) {
             tokio::time::advance(end - start).await;
         }

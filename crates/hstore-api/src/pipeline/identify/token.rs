@@ -68,10 +68,8 @@ impl Claims {
         let signature = signer(key, cluster, self.prefix(), &body)
             .finalize()
             .into_bytes();
-        let (body, signature) = (
-            URL_SAFE_NO_PAD.encode(body),
-            URL_SAFE_NO_PAD.encode(signature),
-        );
+        let body = URL_SAFE_NO_PAD.encode(body);
+        let signature = URL_SAFE_NO_PAD.encode(signature);
         format!("{}{body}.{signature}", self.prefix())
     }
 
@@ -92,7 +90,8 @@ impl Token {
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
         let mut rest = &body[..];
         let mut number = || rest.try_get_u64().ok();
-        let (revision, expires_s) = (AuthRevision(number()?), number()?);
+        let revision = AuthRevision(number()?);
+        let expires_s = number()?;
         let origin = match with_origin {
             Some(_) => Some(Origin {
                 issued_s: number()?,

@@ -55,7 +55,8 @@ impl CallUsage {
         if matches!(method.cost, Cost::Free | Cost::PerWatch) {
             return Ok(CallUsage(None));
         }
-        let (caller, auth) = (&connection.caller, node.auth());
+        let caller = &connection.caller;
+        let auth = node.auth();
         let principal = identify(caller, request.headers(), node.cluster_id(), &auth);
         let principal = principal.map_err(TokenError::status)?;
         let mut meter = meter(&connection.client, method, principal);

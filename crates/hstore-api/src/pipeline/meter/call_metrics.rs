@@ -163,11 +163,10 @@ impl MeteredBody {
         if let Some(code) = grpc_code(response.headers()) {
             call.end(code);
         }
-        let (call, usage) = (Some(call), response.extensions_mut().remove());
-        let (permit, charge) = (
-            response.extensions_mut().remove(),
-            response.extensions_mut().remove(),
-        );
+        let call = Some(call);
+        let usage = response.extensions_mut().remove();
+        let permit = response.extensions_mut().remove();
+        let charge = response.extensions_mut().remove();
         let reads_store = response.extensions().get::<ReadsStore>().is_some();
         response.map(|body| MeteredBody {
             body,
@@ -206,10 +205,8 @@ impl MeteredBody {
 
     /// Wraps a plain HTTP response, for which no RPC metrics are recorded.
     pub(crate) fn plain(mut response: Response<Body>) -> Response<MeteredBody> {
-        let (permit, charge) = (
-            response.extensions_mut().remove(),
-            response.extensions_mut().remove(),
-        );
+        let permit = response.extensions_mut().remove();
+        let charge = response.extensions_mut().remove();
         let reads_store = response.extensions().get::<ReadsStore>().is_some();
         response.map(|body| MeteredBody {
             body,

@@ -163,7 +163,8 @@ impl Limiter {
 
     pub(super) fn usage(&self) -> Usage {
         let open = |user: &str| locked(&self.watches).get(user).copied().unwrap_or(0);
-        let (options, auth) = (self.node.options(), self.node.auth());
+        let options = self.node.options();
+        let auth = self.node.auth();
         capacity::USER_WATCHES.fullest_user(options.get(USER_WATCHES.name), &auth, &open)
     }
 }

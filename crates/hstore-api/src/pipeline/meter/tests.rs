@@ -70,16 +70,15 @@ async fn rate_allows_a_burst_of_one_second_and_ignores_refused_requests() {
     world
         .set_option("user-request-rate", "10,plain=20,root=1")
         .await;
-    let (limiter, start) = (Limiter::new(world.node.clone()), Instant::now());
+    let limiter = Limiter::new(world.node.clone());
+    let start = Instant::now();
     let admitted = |name: &str, ms, delay_s| {
         let user = Principal::User(Identity::new(
             name.into(),
             Proof::Password(world.node.auth().revision()),
         ));
-        let (now, delay) = (
-            start + Duration::from_millis(ms),
-            Duration::from_secs(delay_s),
-        );
+        let now = start + Duration::from_millis(ms);
+        let delay = Duration::from_secs(delay_s);
         (0..99)
             .filter(|_| limiter.admit(&user, now, delay).is_ok())
             .count()

@@ -95,7 +95,8 @@ impl ClusterService {
         let Ok(tls) = self.security.peer_dialer(address) else {
             return false;
         };
-        let (host, tls) = (host_port(address), tls.as_ref());
+        let host = host_port(address);
+        let tls = tls.as_ref();
         let sockets = resolve(host).await.unwrap_or_default();
         let probes = sockets.into_iter().map(|socket| async move {
             let node = AdminClient::connect(socket, host, tls, None).await?;

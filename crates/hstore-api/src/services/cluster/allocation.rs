@@ -31,8 +31,11 @@ pub(crate) async fn allocate(
     request: &AllocateNodeRequest,
     call: &CallContext,
 ) -> Result<Allocation, Status> {
-    let (node, principal, deadline) = (urls.node, &call.principal, call.deadline);
-    let (incarnation, own) = (Incarnation(request.incarnation), &request.peer_address);
+    let node = urls.node;
+    let principal = &call.principal;
+    let deadline = call.deadline;
+    let incarnation = Incarnation(request.incarnation);
+    let own = &request.peer_address;
     let roster = node.roster();
     let Some(id) = find_reservation(&roster, &node.topology(), &request.name, own).await? else {
         let address = urls.address(own, is_url(own))?;
@@ -42,7 +45,8 @@ pub(crate) async fn allocate(
         return allocated.await.map_err(node_error);
     };
     let reserved = &roster.reserved[&id].peer_address;
-    let (listed, advertised) = (urls.url(reserved), urls.url(own));
+    let listed = urls.url(reserved);
+    let advertised = urls.url(own);
     if uses_tls(&listed) != uses_tls(&advertised) {
         let text = "hstore: the member was added with another scheme";
         let detail = format!(

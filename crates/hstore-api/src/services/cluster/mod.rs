@@ -93,9 +93,11 @@ implement!(
                 .await?;
             validate::address(&request.peer_address).map_err(invalid_request)?;
             require_root(&self.node, &call.principal, call.deadline).await?;
-            let (name, address) = (&request.name, &request.peer_address);
+            let name = &request.name;
+            let address = &request.peer_address;
             Box::pin(self.admit(&connection, name, address, None, &call)).await?;
-            let (node, security) = (&self.node, &self.security);
+            let node = &self.node;
+            let security = &self.security;
             let allocation =
                 Box::pin(allocate(PeerUrls { node, security }, &request, &call)).await?;
             Ok(Response::new(AllocateNodeResponse {
@@ -123,7 +125,8 @@ implement!(
             require_root(&self.node, &call.principal, call.deadline).await?;
             // The leader checks the incarnation of a member that moves or continues its join.
             if !moved && !self.node.roster().membership.members.contains_key(&node) {
-                let (name, address) = (&member.name, &member.peer_address);
+                let name = &member.name;
+                let address = &member.peer_address;
                 let serving = Some(member.incarnation);
                 Box::pin(self.admit(&connection, name, address, serving, &call)).await?;
             }

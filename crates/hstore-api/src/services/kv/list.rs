@@ -52,7 +52,8 @@ pub(super) fn respond(
             Err(error) => Some(error.to_string()),
         };
         if let Some(cause) = cause {
-            let (unsent_keys, revision) = (chunks.list.records().len(), header.revision);
+            let unsent_keys = chunks.list.records().len();
+            let revision = header.revision;
             tracing::warn!(cause, revision, unsent_keys, "cannot complete a list");
             // The client repeats the request, and then learns of any lasting problem.
             return Err(Status::unavailable(cause));
@@ -90,7 +91,8 @@ struct Chunks {
 
 impl Chunks {
     fn encode_next(&mut self) -> Bytes {
-        let (mut len, mut bytes) = (0, 0);
+        let mut len = 0;
+        let mut bytes = 0;
         for (record, value_bytes) in self.list.records() {
             if bytes >= CHUNK_BYTES || record.value.len() != value_bytes {
                 break;

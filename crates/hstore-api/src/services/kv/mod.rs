@@ -201,7 +201,8 @@ implement!(
 
         async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
             let call = CallContext::new(&request, &self.node)?;
-            let (permit, request) = (permit(&request)?, request.into_inner());
+            let permit = permit(&request)?;
+            let request = request.into_inner();
             if request.range_end.is_empty() {
                 let response = self.handle_get(call, request, Some(permit)).await?;
                 return Ok(Response::new(response));

@@ -199,7 +199,8 @@ impl RangeReader {
 
     /// Reads a chunk. If the response budget has no room for it, waits and reads it again.
     async fn next_within_budget(&mut self) -> Result<(Chunk, Arc<ResponsePermit>), Status> {
-        let (unread, permit) = (self.clone(), self.node.waiting_permit(self.deadline, None));
+        let unread = self.clone();
+        let permit = self.node.waiting_permit(self.deadline, None);
         let chunk = self.next().await?;
         // Encoding copies it.
         let bytes = chunk.response.encoded_len() + CHUNK_BYTES;

@@ -183,14 +183,16 @@ async fn key_permissions_apply_to_reads_and_writes() {
 #[tokio::test]
 async fn require_root_uses_latest_auth_state() {
     let (world, root) = world_with_auth().await;
-    let (node, deadline) = (&world.node, Instant::now() + TEST_TIMEOUT);
+    let node = &world.node;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let identity = |name: &str| {
         Principal::User(Identity {
             name: name.into(),
             revision: node.auth().revision(),
         })
     };
-    let (first, plain) = (identity("root"), identity("plain"));
+    let first = identity("root");
+    let plain = identity("plain");
     require_root(node, &first, deadline).await.unwrap();
     for (principal, expected) in [
         (plain, ErrorCode::PermissionDenied),

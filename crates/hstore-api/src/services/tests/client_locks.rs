@@ -28,7 +28,8 @@ impl World {
 #[tokio::test]
 async fn lock_is_exclusive_and_fencing_token_increases() {
     let world = world().await;
-    let (one, two) = (world.session().await, world.session().await);
+    let one = world.session().await;
+    let two = world.session().await;
     let first = one.lock("l").await.unwrap();
     assert_eq!(first.key(), format!("l/{:x}", one.lease()).as_bytes());
     let again = one.lock("l").await.unwrap();
@@ -49,7 +50,8 @@ async fn lock_is_exclusive_and_fencing_token_increases() {
 async fn fenced_write_from_former_holder_is_rejected() {
     let world = world().await;
     let client = world.client();
-    let (one, two) = (world.session().await, world.session().await);
+    let one = world.session().await;
+    let two = world.session().await;
     let first = one.lock("l").await.unwrap();
     let write = || vec![txn::put("data", "first")];
     client.fenced(first.fence(), write()).await.unwrap();
@@ -74,7 +76,8 @@ async fn fenced_write_from_former_holder_is_rejected() {
 #[tokio::test]
 async fn timed_out_waiter_leaves_queue() {
     let world = world().await;
-    let (one, two) = (world.session().await, world.session().await);
+    let one = world.session().await;
+    let two = world.session().await;
     let first = one.lock("l").await.unwrap();
     let key = format!("l/{:x}", one.lease());
     for time in [Duration::ZERO, Duration::from_millis(200)] {
@@ -134,7 +137,8 @@ async fn disconnected_session_is_lost_after_its_ttl() {
 async fn observer_follows_election_leader() {
     let world = world().await;
     let client = world.client();
-    let (one, two) = (world.session().await, world.session().await);
+    let one = world.session().await;
+    let two = world.session().await;
     assert_eq!(client.leader("e").await.unwrap(), None);
     let mut observation = client.observe("e");
     let first = within(one.campaign("e", "a")).await.unwrap();

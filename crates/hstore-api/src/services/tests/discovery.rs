@@ -92,7 +92,8 @@ async fn enrollment_without_a_token_needs_the_secret_or_root() {
     let mut secure = secure_world(TlsMode::Prefer).await;
     let (token, _info) = secure.trust.create_token(HOUR, Vec::new()).unwrap();
     secure.replicate_trust().await;
-    let (world, peer) = (&secure.world, secure.peer_address);
+    let world = &secure.world;
+    let peer = secure.peer_address;
     for address in [world.address, peer] {
         let plaintext = enroll(&channel(address, None), "", token.secret()).await;
         assert_eq!(plaintext.unwrap_err().code, ErrorCode::TlsFailed);

@@ -112,7 +112,8 @@ async fn slow_scan_is_charged_before_it_ends() {
     let world = gate.world().await;
     world.put("k", "").await;
     gate.close(&world, "").await;
-    let (mut kv, mut load) = (world.kv(), LoadClient::new(world.channel.clone()));
+    let mut kv = world.kv();
+    let mut load = LoadClient::new(world.channel.clone());
     within(async {
         loop {
             let scan = kv.range(all_keys().with(|it| it.min_mod_revision = 999));

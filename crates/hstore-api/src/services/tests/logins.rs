@@ -32,7 +32,8 @@ async fn burst(passwords: impl Iterator<Item = &str>, timeout: Duration) -> Vec<
         None,
     );
     let logins = passwords.map(async |password| {
-        let (name, password) = ("root".to_owned(), password.to_owned());
+        let name = "root".to_owned();
+        let password = password.to_owned();
         let mut request = direct(&world.node, AuthenticateRequest { name, password });
         request.extensions_mut().insert::<SocketAddr>(world.address);
         request.set_timeout(timeout);
@@ -59,7 +60,8 @@ async fn password_of_root_does_not_admit_an_unknown_user() {
         &ApiConfig::default(),
         None,
     );
-    let (name, password) = ("unknown".to_owned(), ROOT_PASSWORD.to_owned());
+    let name = "unknown".to_owned();
+    let password = ROOT_PASSWORD.to_owned();
     let login = service.authenticate(direct(&world.node, AuthenticateRequest { name, password }));
     assert_eq!(error_code(within(login).await), ErrorCode::AuthFailed);
 }
@@ -95,7 +97,8 @@ async fn stale_login_ends_a_watch_in_the_way_that_its_client_recovers_from() {
             assert!(!next_message(&mut responses).await.canceled);
             responses
         };
-        let (mut theirs, mut ours) = (open(etcd.clone()).await, open(world.channel.clone()).await);
+        let mut theirs = open(etcd.clone()).await;
+        let mut ours = open(world.channel.clone()).await;
         if token.is_empty() {
             ok(world.auth().auth_enable(AuthEnableRequest {}).await);
         } else {

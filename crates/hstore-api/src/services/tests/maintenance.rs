@@ -221,7 +221,8 @@ async fn defragment_succeeds_if_it_outlasts_the_timeout() {
         }
     }
     let world = world_on(Arc::new(StalledReads::default()), |_config| {}).await;
-    let (start, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
+    let start = tokio::time::Instant::now();
+    let timeout = Duration::from_secs(5);
     let request = tonic::Request::new(DefragmentRequest {}).with(|it| it.set_timeout(timeout));
     ok(world.maintenance().defragment(request).await);
     assert!(start.elapsed() > timeout / 2);

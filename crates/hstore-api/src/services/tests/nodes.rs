@@ -273,7 +273,8 @@ async fn invalid_membership_changes_are_rejected() {
         (without(|m| m.peer_address.clear()), "peer address"),
         (without(|m| m.client_address.clear()), "client address"),
     ] {
-        let (moved, expected) = (false, format!("the {field} is missing"));
+        let moved = false;
+        let expected = format!("the {field} is missing");
         let result = client.add_member(AddMemberRequest { member, moved }).await;
         let failure = status::read(&result.unwrap_err());
         assert_eq!(failure.code, ErrorCode::InvalidArgument);

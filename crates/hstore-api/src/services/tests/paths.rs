@@ -85,7 +85,8 @@ impl Subject {
         let _closed = request.send_data(case.body.clone(), true);
         let (mut head, mut stream) = within(response).await.unwrap().into_parts();
         let is_fast = TOOK_FAST_PATH.get().unwrap();
-        let (mut body, mut trailers) = (Vec::new(), None);
+        let mut body = Vec::new();
+        let mut trailers = None;
         if !head.headers.contains_key("grpc-status") {
             while let Some(data) = within(stream.data()).await {
                 body.extend(data.unwrap());
@@ -108,7 +109,8 @@ impl Subject {
 
 /// Sends each case to both nodes. It must end with its error code or, if it has none, gRPC status.
 async fn compare(is_eligible: bool, cases: impl IntoIterator<Item = (Case, &str)>) {
-    let (mut prompt, mut delayed) = (Subject::start().await, Subject::start().await);
+    let mut prompt = Subject::start().await;
+    let mut delayed = Subject::start().await;
     for (index, (case, expected)) in cases.into_iter().enumerate() {
         let (is_fast, outcome) = prompt.send(&case, false).await;
         assert_eq!(is_fast, is_eligible, "case {index}");

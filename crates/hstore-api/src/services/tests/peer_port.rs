@@ -67,7 +67,8 @@ async fn peer_protocol_needs_the_certificate_of_the_member_in_the_hello() {
 #[tokio::test]
 async fn failed_handshake_is_explained_and_does_not_suggest_that_the_peer_is_down() {
     let secure = secure_world(TlsMode::Required).await;
-    let (stranger, other_ca) = (Security::default(), Trust::new(TlsMode::Required).unwrap());
+    let stranger = Security::default();
+    let other_ca = Trust::new(TlsMode::Required).unwrap();
     set_trust(&stranger, &other_ca, TWO);
     let wrong_ca = connect(&secure, secured(stranger)).await;
     set_trust(&secure.options.security, &secure.trust, NodeId(3));

@@ -125,7 +125,8 @@ async fn stalled_snapshot_ends_with_an_error() {
 async fn plaintext_snapshot_needs_an_explicit_request() {
     let world = world().await;
     let key = "age1qtf8n77jl2vnnjhg05g9065k0wlpgqhrw95tmnxcy6zkh53mednqlc5pjt";
-    let (node, deadline) = (&world.node, Instant::now() + Duration::from_mins(1));
+    let node = &world.node;
+    let deadline = Instant::now() + Duration::from_mins(1);
     let set = node.set_option(&Principal::Node, "backup-recipients", Some(key), deadline);
     set.await.unwrap();
     let format = (metadata::SNAPSHOT_FORMAT, "hstore");

@@ -331,7 +331,8 @@ async fn large_response_is_fragmented_only_on_request() {
         watcher.create_ok(request).await;
     }
     world.delete("k", "l").await;
-    let (mut whole, mut fragments) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut fragments = Vec::new();
     let mut done = 0;
     while done < 2 {
         let response = watcher.next().await;

@@ -125,10 +125,8 @@ impl WatchService {
         }
         let request = Request::from_http(request);
         let call = CallContext::new(&request, &self.node)?;
-        let (connection, credentials) = (
-            Arc::clone(connection(&request)?),
-            Credentials::new(&request)?,
-        );
+        let connection = Arc::clone(connection(&request)?);
+        let credentials = Credentials::new(&request)?;
         let token = token_only(token_header(&credentials.headers).cloned());
         let lost = access_lost(
             self.node.clone(),
@@ -136,7 +134,8 @@ impl WatchService {
             connection.caller.clone(),
             token,
         );
-        let (body, bytes_max) = (request.into_inner(), Some(self.request_bytes_max()));
+        let body = request.into_inner();
+        let bytes_max = Some(self.request_bytes_max());
         Ok(WatchSession {
             node: self.node.clone(),
             limits: self.limits,
@@ -369,15 +368,14 @@ impl WatchSession {
         // Slices would keep the buffers of the requests.
         request.key = Bytes::copy_from_slice(&request.key);
         request.range_end = Bytes::copy_from_slice(&request.range_end);
-        let (request, budget) = (&request, self.connection.account.budget(Purpose::Stream));
+        let request = &request;
+        let budget = self.connection.account.budget(Purpose::Stream);
         let Ok(charge) = Charge::new(
             budget,
             WATCH_BYTES + request.key.len() + request.range_end.len(),
         ) else {
-            let (code, detail) = (
-                ErrorCode::Overloaded,
-                "watches and streams exceed the node's memory budget",
-            );
+            let code = ErrorCode::Overloaded;
+            let detail = "watches and streams exceed the node's memory budget";
             return self.reject(watch::canceled(code, status::text(code), detail));
         };
         match watch::keys(request, &self.limits) {

@@ -11,7 +11,8 @@ use crate::web::response::json_response;
 
 #[allow(clippy::unused_async, reason = "the signature of a handler")]
 pub(super) async fn whoami(ctx: RequestContext) -> HttpResult {
-    let (principal, auth) = (principal(&ctx)?, ctx.node().auth());
+    let principal = principal(&ctx)?;
+    let auth = ctx.node().auth();
     let user = match &principal {
         Principal::User(identity) => Some(&*identity.name),
         Principal::Node | Principal::Anonymous => None,
@@ -26,7 +27,9 @@ pub(super) async fn whoami(ctx: RequestContext) -> HttpResult {
 
 /// Authenticates the caller against the current users.
 pub(super) fn principal(ctx: &RequestContext) -> Result<Principal, Problem> {
-    let (service, cluster, auth) = (&ctx.service, ctx.node().cluster_id(), ctx.node().auth());
+    let service = &ctx.service;
+    let cluster = ctx.node().cluster_id();
+    let auth = ctx.node().auth();
     let principal = identify(
         service.dispatcher.caller(),
         &service.headers,

@@ -75,7 +75,8 @@ impl CallerToken {
 /// Returns the caller's login token as if it were issued now, with the same rights and expiry. This
 /// node has just accepted it, but another member has not seen it in use, and would refuse it as idle.
 fn renew(ctx: &RequestContext) -> Option<String> {
-    let (auth, cluster) = (ctx.node().auth(), ctx.node().cluster_id());
+    let auth = ctx.node().auth();
+    let cluster = ctx.node().cluster_id();
     let key = auth.token_key()?;
     let token = parse(token_header(&ctx.service.headers)?)?;
     let mut claims = token.verify(&key, cluster, now_s())?;
@@ -85,7 +86,8 @@ fn renew(ctx: &RequestContext) -> Option<String> {
 
 /// Returns a token for the user of the caller's certificate, if authentication is enabled.
 async fn sign_for_certificate(ctx: &RequestContext) -> Result<Option<String>, Status> {
-    let (caller, auth) = (ctx.service.dispatcher.caller(), ctx.node().auth());
+    let caller = ctx.service.dispatcher.caller();
+    let auth = ctx.node().auth();
     let (Access::User(name), Some(key)) = (&caller.access, auth.token_key()) else {
         return Ok(None);
     };

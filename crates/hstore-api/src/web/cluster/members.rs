@@ -81,7 +81,8 @@ pub(super) async fn perform(ctx: RequestContext, action: Action) -> HttpResult {
                 Some(member) => {
                     let result = stop_remote(&ctx, &member, call).await;
                     let name = format!("POST /cluster/nodes/{{id}}/{}", action.as_str());
-                    let (service, error) = (&ctx.service, result.as_ref().err().map(|it| it.code));
+                    let service = &ctx.service;
+                    let error = result.as_ref().err().map(|it| it.code);
                     service
                         .dispatcher
                         .auditor()

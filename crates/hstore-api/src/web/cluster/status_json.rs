@@ -276,7 +276,9 @@ impl Health {
     /// Derives the health from the members that the reporting node can reach.
     pub(super) fn assess(cluster: &ClusterDescription) -> Health {
         let health = ClusterHealth::of(cluster);
-        let (all, up, needed) = (health.voters, health.responding, health.majority());
+        let all = health.voters;
+        let up = health.responding;
+        let needed = health.majority();
         if !health.has_quorum && up < needed {
             let sentence = format!(
                 "no quorum: {up} of {all} voters respond{}, {needed} are needed; this node \

@@ -242,10 +242,8 @@ impl Call {
 
     /// Transcodes a JSON message to a framed protobuf message.
     async fn transcode(&self, buffered: BufferedBody) -> Result<Bytes, Status> {
-        let (kind, elements_max) = (
-            self.method.descriptor().input(),
-            self.dispatcher.elements_max(),
-        );
+        let kind = self.method.descriptor().input();
+        let elements_max = self.dispatcher.elements_max();
         if buffered.bytes().len() < LARGE_BYTES {
             return json::read(&kind, &buffered, elements_max);
         }

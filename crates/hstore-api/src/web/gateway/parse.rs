@@ -44,10 +44,8 @@ pub(super) fn message(
     // etcd ignores all that follows, but a second message or a misplaced field must not be lost.
     let (read, rest) = text.split_at(reader.into_iter::<IgnoredAny>().byte_offset());
     if rest.contains(['{', ':']) {
-        let (line, column) = (
-            read.lines().count(),
-            read.lines().last().map_or(0, str::len),
-        );
+        let line = read.lines().count();
+        let column = read.lines().last().map_or(0, str::len);
         return Err(format!(
             "more fields follow the end of the message at line {line} column {column}; check the \
              braces"
@@ -178,7 +176,8 @@ impl<'de> Visitor<'de> for Field<'_> {
             let bytes: Result<_, _> = bytes.collect();
             return self.scalar(bytes.ok().map(Value::Bytes));
         }
-        let (mut list, parent) = (Vec::new(), self.path.len());
+        let mut list = Vec::new();
+        let parent = self.path.len();
         loop {
             write!(self.path, "[{}]", list.len()).expect("writing to a String cannot fail");
             match items.next_element_seed(Field::one(self.kind, self.path, self.elements_left))? {
@@ -200,7 +199,8 @@ impl<'de> Visitor<'de> for Field<'_> {
         let (Kind::Message(kind), false) = (self.kind, self.is_list) else {
             return Err(self.mismatch());
         };
-        let (mut message, parent) = (DynamicMessage::new(kind.clone()), self.path.len());
+        let mut message = DynamicMessage::new(kind.clone());
+        let parent = self.path.len();
         while let Some(name) = members.next_key::<String>()? {
             let field = kind.get_field_by_name(&name);
             let Some(field) = field.or_else(|| kind.get_field_by_json_name(&name)) else {

@@ -113,7 +113,8 @@ pub(super) fn refused_stream(status: &Status) -> Response<Body> {
 /// Renders a failed call.
 pub(super) fn error(status: &Status) -> Response<Body> {
     // Scripts compare this as text, so the fields are in etcd's order.
-    let (message, code) = (json!(status.message()), status.code() as i32);
+    let message = json!(status.message());
+    let code = status.code() as i32;
     let body = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
     let mut response = ok_response(JSON, body);
     *response.status_mut() = http_status(status.code());
@@ -132,7 +133,8 @@ pub(super) fn error(status: &Status) -> Response<Body> {
 
 /// Renders a failure that precedes the call, in the same shape but with the problem's HTTP status.
 pub(crate) fn problem(problem: Problem) -> Response<Body> {
-    let (code, message) = (problem.code, format!("hstore: {}", problem.detail));
+    let code = problem.code;
+    let message = format!("hstore: {}", problem.detail);
     let mut body = problem.json();
     (body["error"], body["message"]) = (json!(message), json!(message));
     // etcd has no counterpart of these refusals, so they remain problem documents.

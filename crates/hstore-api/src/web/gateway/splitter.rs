@@ -32,7 +32,8 @@ impl Splitter {
                 return Ok(None);
             }
         }
-        let (mut scanner, mut len) = (Scanner::default(), 0);
+        let mut scanner = Scanner::default();
+        let mut len = 0;
         loop {
             let mut unseen = buffer.bytes()[len..].iter();
             if let Some(last) = unseen.position(|byte| scanner.ends_message(*byte)) {

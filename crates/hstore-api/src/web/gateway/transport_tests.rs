@@ -148,7 +148,8 @@ async fn websocket_over_tls_has_the_identity_and_lifetime_of_its_certificate() {
     let refused = Socket::open(&secure.world, "/v3/watch", &[]).await;
     assert_eq!(refused.err(), Some(400));
     let open = async |user| {
-        let (tls, address) = (secure.user(user), secure.world.address.to_string());
+        let tls = secure.user(user);
+        let address = secure.world.address.to_string();
         let stream = tls.dial(&address).await.unwrap();
         Socket::over(stream, "/v3/watch", &[]).await.unwrap()
     };
@@ -169,7 +170,8 @@ async fn websocket_over_tls_has_the_identity_and_lifetime_of_its_certificate() {
 #[tokio::test]
 async fn websocket_counts_as_a_connection_and_closes_at_shutdown() {
     let (context, _lifecycle) = api_context_with(|_config| {}).await;
-    let ((listener, address), shutdown) = (bind().await, CancellationToken::new());
+    let (listener, address) = bind().await;
+    let shutdown = CancellationToken::new();
     let serving = tokio::spawn(crate::serve_clients(listener, context, 1, shutdown.clone()));
     let open = async || {
         let stream = TcpStream::connect(address).await.unwrap();

@@ -74,7 +74,8 @@ pub(super) fn write(node: &NodeStatus, stats: &HealthStats, text: &mut TextEncod
         "Voters in the member list.",
         voters.count(),
     );
-    let (name, local) = ("etcd_network_active_peers", format!("{:x}", node.node.0));
+    let name = "etcd_network_active_peers";
+    let local = format!("{:x}", node.node.0);
     text.family(name, Kind::Gauge, "Whether a peer is connected.");
     for peer in members.filter(|peer| **peer != node.node) {
         let remote = format!("{:x}", peer.0);

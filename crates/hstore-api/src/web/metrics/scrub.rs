@@ -5,7 +5,8 @@ use hstore_node::Node;
 use super::text::TextEncoder;
 
 pub(super) fn write(node: &Node, text: &mut TextEncoder) {
-    let (status, (total, recent)) = (node.scrub_status(), node.replacements());
+    let status = node.scrub_status();
+    let (total, recent) = node.replacements();
     text.gauge(
         "hstore_scrub_running",
         "Whether a scrub or a repair is in progress.",

@@ -82,7 +82,8 @@ pub(super) async fn write_condition(
         conditions.is_current(None, |_date| false)?;
         return Ok(Condition::Absent);
     };
-    let (revision, stamp_ms) = (pair.mod_revision, stamp_ms(ctx, &pair).await);
+    let revision = pair.mod_revision;
+    let stamp_ms = stamp_ms(ctx, &pair).await;
     let was_made_before = |date_ms| was_made_before(ctx, &pair, stamp_ms, date_ms);
     if conditions.is_current(Some(revision), was_made_before)? {
         return Err(etag::mismatch(Some(revision)));

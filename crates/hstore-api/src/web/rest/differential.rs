@@ -106,7 +106,8 @@ proptest! {
     fn rest_and_grpc_agree(actions in vec(operation(), 1..40)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let (grpc, rest) = (world().await, world().await);
+            let grpc = world().await;
+            let rest = world().await;
             for action in &actions {
                 let grpc_outcome = via_grpc(&grpc, action).await;
                 let rest_outcome = via_rest(&rest, action).await;
@@ -251,8 +252,10 @@ async fn range(world: &World, request: RangeRequest, single_key: bool) -> Result
         return Ok(Outcome::Rejected(ErrorCode::KeyNotFound));
     }
     let entry = |pair: KeyValue| {
-        let (mod_revision, create_revision) = (pair.mod_revision, pair.create_revision);
-        let (key, value) = (pair.key.to_vec(), pair.value.to_vec());
+        let mod_revision = pair.mod_revision;
+        let create_revision = pair.create_revision;
+        let key = pair.key.to_vec();
+        let value = pair.value.to_vec();
         (key, value, mod_revision, create_revision, pair.version)
     };
     let count = if single_key { 1 } else { response.count };
@@ -362,7 +365,8 @@ fn parse_entry(json: &Value) -> Entry {
         other => panic!("{name} is {other:?}"),
     };
     let number = |name: &str| json[name].as_i64().unwrap();
-    let (created, version) = (number("create_revision"), number("version"));
+    let created = number("create_revision");
+    let version = number("version");
     (
         bytes("key"),
         bytes("value"),

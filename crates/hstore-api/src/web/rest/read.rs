@@ -37,10 +37,8 @@ pub(super) async fn one(ctx: RequestContext) -> HttpResult {
         return list(ctx, keys).await;
     }
     let found = find(&ctx).await?;
-    let (pair, kind) = (
-        &found.pair,
-        accept::negotiate(&ctx.headers, &[JSON, TEXT, BYTES])?,
-    );
+    let pair = &found.pair;
+    let kind = accept::negotiate(&ctx.headers, &[JSON, TEXT, BYTES])?;
     let render = || {
         if kind == JSON {
             let mut text = Vec::new();
@@ -212,7 +210,8 @@ impl Listing {
     fn render(&mut self, chunk: Option<RangeResponse>) -> Bytes {
         let chunk = chunk.unwrap_or_default();
         let mut text = Vec::new();
-        let (ndjson, with_values) = (self.ndjson, self.with_values);
+        let ndjson = self.ndjson;
+        let with_values = self.with_values;
         for pair in &chunk.kvs {
             let separator: &[u8] = match (ndjson, self.started) {
                 (true, _) => b"",

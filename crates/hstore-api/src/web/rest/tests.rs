@@ -312,7 +312,9 @@ impl SseClient {
 
     /// Returns the name, ID and data of the next event.
     async fn event(&mut self) -> Option<(String, Option<i64>, Value)> {
-        let (mut name, mut id, mut data) = (String::new(), None, Value::Null);
+        let mut name = String::new();
+        let mut id = None;
+        let mut data = Value::Null;
         loop {
             let line = self.line().await?;
             if let Some(value) = line.strip_prefix("event: ") {

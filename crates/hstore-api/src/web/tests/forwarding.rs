@@ -22,7 +22,8 @@ use crate::{Forwarder, FutureRefusals, WaitingApi};
 /// Starts a member that responds to a call with its `name` and with the stream's window in KiB, and
 /// then keeps the stream open. Returns its address, and the switch that isolates it.
 async fn member(name: &'static str) -> (SocketAddr, Arc<AtomicBool>) {
-    let ((listener, address), switch) = (bind().await, Arc::new(AtomicBool::new(false)));
+    let (listener, address) = bind().await;
+    let switch = Arc::new(AtomicBool::new(false));
     let is_isolated = Arc::clone(&switch);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -107,7 +108,8 @@ async fn open(client: &SendRequest<Bytes>, method: &str) -> (Bytes, h2::RecvStre
 
 #[tokio::test]
 async fn open_connection_leaves_an_isolated_member() {
-    let ((a, is_isolated), (b, _)) = (member("a").await, member("b").await);
+    let (a, is_isolated) = member("a").await;
+    let (b, _) = member("b").await;
     let client = connect(&[a, b]).await;
     let (first, mut watch) = open(&client, "Watch/Watch").await;
     assert_eq!(first, "a 64");

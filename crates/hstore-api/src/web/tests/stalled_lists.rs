@@ -82,7 +82,8 @@ async fn list_with_a_closed_window_is_aborted_for_another_client() {
 #[tokio::test(start_paused = true)]
 async fn stalled_list_is_kept_while_only_its_own_connection_waits() {
     let (world, token) = with_auth(world_with_data(LIST_BYTES, SMALL_VALUE_BYTES).await).await;
-    let (mut sender, headers) = (h2_connect(&world, 65_535).await, [("token", &*token)]);
+    let mut sender = h2_connect(&world, 65_535).await;
+    let headers = [("token", &*token)];
     let stalled = list_with(&mut sender, RANGE, &headers).await.unwrap();
     assert!(list_with(&mut sender, RANGE, &headers).await.is_none());
     assert!(read(stalled, Duration::ZERO).await.unwrap() > LIST_BYTES);
@@ -132,7 +133,8 @@ async fn collect(mut body: RecvStream) -> Vec<u8> {
 #[tokio::test(start_paused = true)]
 async fn lists_beyond_the_budget_do_not_wait_and_keep_their_revision() {
     let (world, expected) = world_with_mixed_values(8).await;
-    let (start, mut unread) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut unread = Vec::new();
     for _ in 0..8 {
         unread.push(list(h2_connect(&world, 65_535).await, RANGE).await.unwrap());
     }

@@ -51,7 +51,8 @@ fn request_line(route: &Route) -> String {
 #[tokio::test]
 async fn routes_need_tls_and_credentials_even_while_auth_is_disabled() {
     let secure = secure_world(TlsMode::Required).await;
-    let (address, anonymous) = (secure.world.address, secure.anonymous());
+    let address = secure.world.address;
+    let anonymous = secure.anonymous();
     let secret = secure.options.security.secret().unwrap().dialer();
     for route in TABLES.concat() {
         let line = request_line(&route);
@@ -77,7 +78,8 @@ async fn routes_need_tls_and_credentials_even_while_auth_is_disabled() {
 #[tokio::test]
 async fn users_log_in_with_a_password_or_a_certificate() {
     let secure = secure_world(TlsMode::Required).await;
-    let (address, anonymous) = (secure.world.address, secure.anonymous());
+    let address = secure.world.address;
+    let anonymous = secure.anonymous();
     secure.enable_auth().await;
     secure.world.add_user("", "plain", "p").await;
     secure.world.put("k", "v").await;
@@ -98,7 +100,8 @@ async fn users_log_in_with_a_password_or_a_certificate() {
         "authorization: Bearer {}",
         login.json()["token"].as_str().unwrap()
     );
-    let (root, plain) = (secure.user("root"), secure.listed_user("plain").await);
+    let root = secure.user("root");
+    let plain = secure.listed_user("plain").await;
     for (tls, headers, status) in [
         (&anonymous, &[&*bearer][..], 403),
         (&anonymous, &["authorization: Basic cGxhaW46cA=="], 403),
@@ -172,7 +175,8 @@ async fn forming_or_waiting_node_is_alive_but_not_ready() {
     secure.options.forming.store(true, Ordering::Relaxed);
     let (listener, waiting) = bind().await;
     let (_identity, published) = watch::channel(ProbeResponse::default());
-    let (security, never) = (Security::default(), CancellationToken::new());
+    let security = Security::default();
+    let never = CancellationToken::new();
     tokio::spawn(serve_waiting(
         listener,
         Port::Client,

@@ -69,7 +69,8 @@ impl Bucket {
 }
 
 fn injected() -> object_store::Error {
-    let (store, source) = ("bucket", "injected failure".into());
+    let store = "bucket";
+    let source = "injected failure".into();
     object_store::Error::Generic { store, source }
 }
 
@@ -84,7 +85,8 @@ impl ObjectStore for Bucket {
     async fn put_opts(&self, name: &Path, bytes: PutPayload, _: PutOptions) -> Result<PutResult> {
         let failure = self.failing_writes.lock().unwrap().pop();
         let delay = failure.unwrap_or(Some(LATENCY)).ok_or_else(injected)?;
-        let (objects, name) = (self.objects.clone(), name.clone());
+        let objects = self.objects.clone();
+        let name = name.clone();
         // A request outlives the writer that sent it.
         let request = tokio::spawn(async move {
             sleep(delay).await;

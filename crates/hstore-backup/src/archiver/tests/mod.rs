@@ -233,7 +233,8 @@ async fn trust_document_is_not_archived() {
     let cluster = Cluster::start(1, &dir).await;
     let test = async {
         cluster.until_current().await;
-        let (root, key) = (Principal::Node, Bytes::from("private key"));
+        let root = Principal::Node;
+        let key = Bytes::from("private key");
         let replace = cluster.node.replace_trust(&root, 0, key, deadline());
         let (replaced, ()) = tokio::join!(replace, cluster.put("public value"));
         replaced.unwrap();
@@ -343,12 +344,14 @@ async fn entry_is_dated_between_its_request_and_its_response() {
 async fn snapshots_during_writes_are_not_reported_as_gaps() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(1, &dir).await;
-    let (node, root) = (&cluster.node, Principal::Node);
+    let node = &cluster.node;
+    let root = Principal::Node;
     let set = node.set_option(&root, "backup-retention", Some("1s"), deadline());
     set.await.unwrap();
     let test = async {
         cluster.until_current().await;
-        let (first, deadline) = (cluster.catalog().await.snapshots()[0], deadline());
+        let first = cluster.catalog().await.snapshots()[0];
+        let deadline = deadline();
         while cluster.catalog().await.snapshots().contains(&first) {
             cluster.put("value").await;
             sleep(Duration::from_millis(20)).await;
@@ -364,7 +367,8 @@ async fn snapshots_during_writes_are_not_reported_as_gaps() {
 
 #[tokio::test]
 async fn abandoned_uploads_are_removed_before_the_next_one_begins() {
-    let (dir, cluster) = (TempDir::new().unwrap(), ClusterId(1));
+    let dir = TempDir::new().unwrap();
+    let cluster = ClusterId(1);
     let point = Point {
         index: LogIndex(1),
         revision: hstore_core::id::Revision(1),

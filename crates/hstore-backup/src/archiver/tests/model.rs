@@ -94,7 +94,9 @@ impl Model {
     }
 
     async fn step(&mut self) {
-        let (rng, bucket, count) = (&mut self.rng, &self.bucket, self.writers.len());
+        let rng = &mut self.rng;
+        let bucket = &self.bucket;
+        let count = self.writers.len();
         let (fetched, writer) = &mut self.writers[rng.random_range(0..count)];
         match rng.random_range(0..22) {
             0 => {

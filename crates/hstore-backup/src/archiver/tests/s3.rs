@@ -10,7 +10,8 @@ use super::*;
 /// Serves one request per connection, and records the methods of those that it accepts.
 async fn serve(listener: TcpListener, needs_checksum: bool, accepted: Arc<Mutex<Vec<String>>>) {
     while let Ok((stream, _peer)) = listener.accept().await {
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).await.unwrap() > 2 {}
         let len = head
             .lines()

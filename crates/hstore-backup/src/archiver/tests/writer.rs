@@ -95,13 +95,15 @@ impl Writer {
     /// Logs an entry that is archived without its secret.
     pub(super) async fn put_secret(&self) {
         let version = self.node.read_trust(deadline()).await.unwrap().version;
-        let (root, key) = (Principal::Node, Bytes::from("private key"));
+        let root = Principal::Node;
+        let key = Bytes::from("private key");
         let replaced = self.node.replace_trust(&root, version, key, deadline());
         replaced.await.unwrap();
     }
 
     pub(super) async fn set_retention(&self, period: &str) {
-        let (root, name) = (Principal::Node, "backup-retention");
+        let root = Principal::Node;
+        let name = "backup-retention";
         let set = self.node.set_option(&root, name, Some(period), deadline());
         set.await.unwrap();
     }

@@ -336,7 +336,8 @@ fn join_within(items: &[String], width: u16) -> String {
 fn node_details(cluster: &ClusterDescription, row: &MemberStatus) -> Vec<String> {
     let member = row.member.clone().unwrap_or_default();
     let kind = if row.voter { "voter" } else { "learner" };
-    let (address, id) = (member.client_address, member.node_id);
+    let address = member.client_address;
+    let id = member.node_id;
     let mut lines = vec![format!("{address} {kind}, id {id}")];
     if !row.problem.is_empty() {
         lines.push(format!("problem: {}", row.problem));
@@ -373,7 +374,8 @@ fn node_details(cluster: &ClusterDescription, row: &MemberStatus) -> Vec<String>
             0.0 => String::new(),
             failed => format!(", {}/s failed", rate(failed)),
         };
-        let (total, method) = (rate(it.per_second), &it.call);
+        let total = rate(it.per_second);
+        let method = &it.call;
         format!("{total:>6}/s  p99 {p99:>7}  {method}{failed}")
     }));
     lines

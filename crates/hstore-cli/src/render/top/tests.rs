@@ -97,7 +97,8 @@ fn render(state: &TopState, now: u64, width: u16, height: u16) -> String {
 
 #[test]
 fn standby_is_not_shown_as_a_failure() {
-    let (mut state, mut cluster) = (TopState::default(), cluster());
+    let mut state = TopState::default();
+    let mut cluster = cluster();
     state.update(Duration::ZERO, cluster.clone());
     cluster.members[2] = fixtures::member(3, '-');
     for (role, cell, event) in [

@@ -169,7 +169,8 @@ impl Group {
 
     async fn end(&mut self, grace: Duration) {
         for (signal, wait) in [(Signal::TERM, grace), (Signal::KILL, KILL_WAIT)] {
-            let (deadline, mut is_first) = (Instant::now() + wait, true);
+            let deadline = Instant::now() + wait;
+            let mut is_first = true;
             while is_first || Instant::now() < deadline {
                 let running = self.descendants.find(self.id, self.child.id());
                 // A process that starts after SIGTERM may be part of the cleanup.

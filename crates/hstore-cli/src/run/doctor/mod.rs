@@ -20,7 +20,8 @@ pub(super) async fn run(context: &Context, args: &Doctor) -> Result<Data, Failur
         Some(path) => Some((path, disk::measure(path).await?)),
         None => None,
     };
-    let (client, given) = (&context.client, context.client.addresses());
+    let client = &context.client;
+    let given = context.client.addresses();
     let timed = client
         .clone()
         .with_timeout(context.timeout.unwrap_or(REQUEST_TIMEOUT));

@@ -86,7 +86,8 @@ async fn members(client: &Client, cluster_id: &str) -> Vec<Address> {
         let node = client.separate().only(address.clone());
         (node.with_timeout(PROBE_TIMEOUT).probe().await, address)
     });
-    let (mut responding, mut silent) = (Vec::new(), Vec::new());
+    let mut responding = Vec::new();
+    let mut silent = Vec::new();
     for (result, address) in join_all(probes).await {
         match result.map(|node| node.cluster_id) {
             Ok(0) | Err(_) => silent.push(address),

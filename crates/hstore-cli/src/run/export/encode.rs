@@ -101,7 +101,8 @@ impl Encoder {
         &mut self,
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut written, mut end) = (0, 0);
+        let mut written = 0;
+        let mut end = 0;
         for cut in self.cuts.drain(..) {
             while end < *cut.end() {
                 let limit = written + crate::platform::ATOMIC_WRITE_BYTES_MAX;
@@ -152,7 +153,8 @@ fn json(key: &[u8], value: &[u8], is_first: bool) -> Vec<u8> {
     jsonl::write(&mut record, key, value);
     // The first record decides whether `import` takes the file for etcd's output.
     if is_first && import::looks_encoded(&record) {
-        let (key, value) = (String::from_utf8_lossy(key), to_base64(value));
+        let key = String::from_utf8_lossy(key);
+        let value = to_base64(value);
         record = serde_json::json!({"key": key, "value_b64": value})
             .to_string()
             .into();

@@ -162,7 +162,8 @@ impl Program for Watcher<'_> {
             *is_stale |= matches!(update, Err(Failure::Io { .. }));
             let (revision, has_changed) = update?;
             if std::mem::take(is_stale) || has_changed {
-                let (pairs, view) = (exporter.pairs, exporter.context.view);
+                let pairs = exporter.pairs;
+                let view = exporter.context.view;
                 let exported = Data::Exported {
                     pairs,
                     revision: revision.0,
@@ -247,7 +248,8 @@ impl Exporter<'_> {
             .client
             .pages(KeyRange::prefix(&self.prefix), read, None);
         let mut records = Records::of_export(self.context, self.args, self.prefix.len());
-        let (mut revision, mut contents) = (read.revision, Vec::new());
+        let mut revision = read.revision;
+        let mut contents = Vec::new();
         while let Some(page) = pages.next().await? {
             revision = page.revision;
             page.pairs.iter().for_each(|pair| link.found.observe(pair));
@@ -275,13 +277,16 @@ impl Exporter<'_> {
         read: Read,
         skipped: &mut Skipped,
     ) -> Result<(Revision, u64), Failure> {
-        let (start, client) = (self.prefix.len(), &link.client);
+        let start = self.prefix.len();
+        let client = &link.client;
         let names = Read {
             keys_only: true,
             ..read
         };
         let mut pages = client.pages(KeyRange::prefix(&self.prefix), names, None);
-        let (mut revision, mut names_bytes, mut count) = (read.revision, 0, 0);
+        let mut revision = read.revision;
+        let mut names_bytes = 0;
+        let mut count = 0;
         while let Some(page) = pages.next().await? {
             revision = page.revision;
             count += page.pairs.len() as u64;

@@ -85,7 +85,8 @@ pub(super) struct Mirror {
 impl Mirror {
     /// `subject` tells apart the exports that share a directory.
     pub(super) fn open(dir: &Path, subject: &[u8], access: Access) -> io::Result<Mirror> {
-        let (is_new, (mode, _owner)) = (!dir.exists(), access.of_directories());
+        let is_new = !dir.exists();
+        let (mode, _owner) = access.of_directories();
         DirBuilder::new().recursive(true).mode(mode).create(dir)?;
         let root = Tree(File::open(dir)?);
         if is_new {
@@ -94,17 +95,16 @@ impl Mirror {
         let state_name = state_name(subject);
         // The owner of the directory may continue an export that root has begun for it.
         let state_owner = access.owner.user_if_owner_of(&root.0.metadata()?);
-        let (state, state_path) = (
-            root.child(state_name.as_bytes(), Some((0o700, state_owner)))?,
-            dir.join(state_name),
-        );
+        let state = root.child(state_name.as_bytes(), Some((0o700, state_owner)))?;
+        let state_path = dir.join(state_name);
         if let Err(std::fs::TryLockError::WouldBlock) = state.0.try_lock() {
             return Err(io::Error::other(
                 "another process is writing this export; stop that first",
             ));
         }
         let operator = Owner::for_root(&state.0.metadata()?);
-        let (mut manifest, mut notes) = (BTreeSet::new(), BTreeSet::new());
+        let mut manifest = BTreeSet::new();
+        let mut notes = BTreeSet::new();
         match state.open(MANIFEST) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             file => {
@@ -203,7 +203,8 @@ impl Mirror {
 
     /// Returns whether the file had to be staged.
     pub(super) fn add(&mut self, name: &[u8], revision: i64, value: &[u8]) -> io::Result<bool> {
-        let (name, digest) = (name.to_vec(), digest(value));
+        let name = name.to_vec();
+        let digest = digest(value);
         let found = self.inspect(&name);
         let is_current =
             self.manifest.contains(&(name.clone(), digest)) && found == Some((digest, true));
@@ -344,7 +345,8 @@ impl Mirror {
     /// Renames a staged file, or returns what prevents that for this name alone.
     fn move_into_place(&self, number: usize, name: &[u8]) -> io::Result<Option<&'static str>> {
         let (mode, owner) = self.access.of_directories();
-        let (source, access) = (number.to_string(), Some((mode, owner.or(self.operator))));
+        let source = number.to_string();
+        let access = Some((mode, owner.or(self.operator)));
         let Err(error) = (self.root).replace(name, (&self.state, source.as_bytes()), access) else {
             return Ok(None);
         };

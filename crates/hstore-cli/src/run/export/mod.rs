@@ -60,7 +60,8 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     if context.progress {
         pages = pages.counted();
     }
-    let (mut progress, mut revision) = (None, 0);
+    let mut progress = None;
+    let mut revision = 0;
     let mut records = Records::of_export(context, args, prefix.len());
     while let Some(page) = pages.next().await? {
         records.push(&page.pairs)?;

@@ -87,7 +87,8 @@ impl<'a> ExportWriter<'a> {
         options: &'a ExportOptions,
         prefix_len: usize,
     ) -> Result<ExportWriter<'a>, ExportStop> {
-        let (mut destination, mut notes) = (Destination::default(), Vec::new());
+        let mut destination = Destination::default();
+        let mut notes = Vec::new();
         if let Some(path) = &options.file {
             let file = AtomicFile::create(path, mode(path))?;
             if !file.set_access(mode(path), Owner::default())? {

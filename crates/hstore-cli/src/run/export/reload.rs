@@ -91,7 +91,8 @@ impl<'a> Reload<'a> {
             _ if self.signals.has_received => return Err(Failure::interrupted("")),
             Err(failure @ Failure::Spawn { .. }) if !self.has_run => return Err(failure),
             Err(failure) => {
-                let (revision, delay) = (self.revision, self.delay);
+                let revision = self.revision;
+                let delay = self.delay;
                 let note = format!("rev {revision}: {failure}; repeating it in {delay:?}");
                 render::note(self.context.view.format, &note);
                 (self.due, self.delay) = (Some(Instant::now() + delay), DELAY_MAX.min(2 * delay));

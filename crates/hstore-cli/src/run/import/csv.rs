@@ -31,7 +31,8 @@ impl Layout {
             Some(ImportFormat::Tsv) => vec![b'\t'],
             _ => SEPARATORS.to_vec(),
         };
-        let (mut end, mut titles) = (0, 0);
+        let mut end = 0;
+        let mut titles = 0;
         for line in sample.split_inclusive(is_line_end) {
             let offset = end;
             end += line.len();

@@ -15,7 +15,8 @@ use crate::input::read_bounded;
 
 pub(super) fn read(args: &Import, prefix: &[u8], emit: &mut dyn FnMut(Item) -> bool) {
     let position = Cell::new(0);
-    let (mut sink, mut count) = (Sink::new(args, prefix, &position, emit), 0);
+    let mut sink = Sink::new(args, prefix, &position, emit);
+    let mut count = 0;
     sink.format("directory");
     let result = args.file.canonicalize().map_err(Stop::Io).and_then(|root| {
         walk(&root, &root, true, &mut |path| {
@@ -41,7 +42,8 @@ fn walk(
     })?;
     entries.sort_by_cached_key(fs::DirEntry::file_name);
     for entry in entries {
-        let (path, kind) = (entry.path(), entry.file_type()?);
+        let path = entry.path();
+        let kind = entry.file_type()?;
         if is_ignored(entry.file_name().as_bytes(), dir == root) {
             continue;
         }

@@ -104,7 +104,8 @@ fn is_in_backticks(value: &[u8]) -> bool {
 
 /// Returns the index of the quote that closes the one at index 0.
 fn closing_quote(value: &[u8]) -> Option<usize> {
-    let (quote, mut index) = (value[0], 1);
+    let quote = value[0];
+    let mut index = 1;
     loop {
         index += memchr::memchr2(quote, b'\\', value.get(index..)?)?;
         if value[index] == quote {

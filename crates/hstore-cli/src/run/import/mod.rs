@@ -78,7 +78,8 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
     let prefix = context
         .input
         .bytes(args.prefix.as_deref().unwrap_or_default())?;
-    let (reader_args, reader_prefix) = (args.clone(), prefix.clone());
+    let reader_args = args.clone();
+    let reader_prefix = prefix.clone();
     let (sender, items) = mpsc::channel(READ_AHEAD);
     let reader = std::thread::Builder::new()
         .name("import-reader".to_owned())

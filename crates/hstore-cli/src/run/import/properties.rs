@@ -14,7 +14,8 @@ const SPACES: [char; 3] = [' ', '\t', '\x0c'];
 pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     sink.format(".properties");
     let mut lines = Lines::default();
-    let (mut line, mut entry) = (1, String::new());
+    let mut line = 1;
+    let mut entry = String::new();
     loop {
         let next = lines.next(source, sink)?;
         let text = next.as_deref().unwrap_or("").trim_start_matches(SPACES);

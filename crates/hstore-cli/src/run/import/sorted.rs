@@ -34,7 +34,9 @@ pub(super) async fn collect(
     mut items: mpsc::Receiver<Item>,
     reader: std::thread::JoinHandle<()>,
 ) -> Result<Collected, Failure> {
-    let (mut input, mut format, mut warnings) = (Sorted::new()?, None, Vec::new());
+    let mut input = Sorted::new()?;
+    let mut format = None;
+    let mut warnings = Vec::new();
     while let Some(item) = items.recv().await {
         match item {
             Item::Batch(batch) => {

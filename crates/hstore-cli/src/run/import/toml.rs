@@ -15,7 +15,9 @@ const TABLES_MAX: usize = 65_536;
 
 pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     sink.format("TOML");
-    let (mut lines, mut file, mut tables) = (Lines::default(), File::default(), 0);
+    let mut lines = Lines::default();
+    let mut file = File::default();
+    let mut tables = 0;
     while let Some(line) = lines.next(source, sink)? {
         file.line_starts.push(file.text.len());
         file.text.extend([&line, "\n"]);
@@ -75,7 +77,8 @@ impl File {
     }
 
     fn node(&self, offset: usize, value: Spanned<DeValue<'_>>, depth: usize) -> Result<Node, Stop> {
-        let (mut line, span) = (self.line(offset), value.span());
+        let mut line = self.line(offset);
+        let span = value.span();
         if depth > DEPTH_MAX {
             return Err(Stop::at(line, tree::too_deep()));
         }

@@ -150,7 +150,8 @@ impl Leaves {
 /// Returns the key `parent/name`.
 pub(super) fn join(parent: &[u8], name: &[u8]) -> Result<Bytes, String> {
     if parent.len() + 1 + name.len() > KEY_BYTES_MAX {
-        let (parent, limit) = (excerpt(parent), KEY_BYTES_MAX >> 10);
+        let parent = excerpt(parent);
+        let limit = KEY_BYTES_MAX >> 10;
         return Err(format!(
             "a key under {parent} exceeds the {limit} KiB limit; shorten its names"
         ));

@@ -116,7 +116,8 @@ pub(super) async fn run(
         let Some(previous) = writer.revisions.first().map(|it| it - 1) else {
             return failure;
         };
-        let (done, total) = (report.changes(), planned.changes());
+        let done = report.changes();
+        let total = planned.changes();
         let summary =
             format!("stopped after {done} of {total} changes since rev {previous}: {failure}");
         let details = report.json();
@@ -187,7 +188,8 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     async fn write_all(&mut self, mut changes: Differences<'_>) -> Result<(), Failure> {
-        let (mut steps, mut sizes) = (Vec::new(), Sizes::default());
+        let mut steps = Vec::new();
+        let mut sizes = Sizes::default();
         while let Some(mut change) = self
             .signals
             .interrupt(INTERRUPTED, changes.try_next())
@@ -242,7 +244,8 @@ impl Writer<'_> {
 
     /// Writes `steps`. A refused transaction is halved until the cause is a single key.
     async fn write(&mut self, mut steps: Vec<Step>) -> Result<(), Failure> {
-        let (Context { client, view, .. }, mut len) = (self.context, steps.len());
+        let Context { client, view, .. } = self.context;
+        let mut len = steps.len();
         while let Some(part) = steps.chunks(len.max(1)).next() {
             while !self.report.is_atomic
                 && let Some(step) = self.unchecked.pop()

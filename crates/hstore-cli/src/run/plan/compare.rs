@@ -61,7 +61,8 @@ pub(in crate::run) async fn existing(
             ..RangeRequest::default()
         })
     };
-    let (mut found, mut len) = (BTreeSet::new(), LOOKUP_KEYS_MAX);
+    let mut found = BTreeSet::new();
+    let mut len = LOOKUP_KEYS_MAX;
     while let Some(part) = keys.chunks(len).next() {
         let request = TxnRequest {
             success: part.iter().map(read).collect(),

@@ -73,8 +73,10 @@ impl Plan<'_> {
             revision: base.0,
             ..PlanReport::default()
         };
-        let (mut preview, mut sizes) = (changes(), Sizes::default());
-        let (mut missed, mut overwritten) = (0, Vec::new());
+        let mut preview = changes();
+        let mut sizes = Sizes::default();
+        let mut missed = 0;
+        let mut overwritten = Vec::new();
         while let Some(change) = preview.try_next().await? {
             sizes.add(&change);
             for difference in change.with_partner() {

@@ -156,7 +156,8 @@ impl<'a> Link<'a> {
     /// Declares that the host reflects the responding cluster at `revision`.
     pub(super) fn accept(&mut self, revision: Revision) {
         self.found.advance(revision);
-        let (cluster, revision) = (self.found.cluster(), self.found.revision());
+        let cluster = self.found.cluster();
+        let revision = self.found.revision();
         let former = self
             .accepted
             .replace(self.found.clone())
@@ -192,7 +193,8 @@ impl<'a> Link<'a> {
 
     /// Returns the error for a cluster that the program does not follow.
     pub(super) fn refusal(&self, reason: &str) -> Failure {
-        let (found, address) = (self.found.cluster(), self.client.address());
+        let found = self.found.cluster();
+        let address = self.client.address();
         let former = self.accepted.as_ref().map_or(found, Position::cluster);
         let relation = match self.relation {
             Relation::Unrelated if former != found => format!("is unrelated to cluster {former}"),
@@ -230,7 +232,8 @@ impl<'a> Link<'a> {
 
 /// Runs `program` until it ends, or fails in a way that no retry can help.
 pub(super) async fn run<P: Program>(program: &mut P, link: &mut Link<'_>) -> Result<(), Failure> {
-    let (mut delay, mut reported) = (Duration::ZERO, None);
+    let mut delay = Duration::ZERO;
+    let mut reported = None;
     let usual_timeout = link.timeout;
     loop {
         let connecting = async {

@@ -78,7 +78,8 @@ impl Position {
 
     /// Notes a pair that was read without its value.
     pub(in crate::run) fn observe_key(&mut self, pair: &KeyValue) {
-        let (created, revision) = (pair.create_revision.0, pair.mod_revision.0);
+        let created = pair.create_revision.0;
+        let revision = pair.mod_revision.0;
         if self.origin.as_ref().is_none_or(|it| created < it.1) {
             self.origin = Some((pair.key.to_vec(), created));
         }

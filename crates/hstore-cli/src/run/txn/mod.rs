@@ -114,7 +114,8 @@ async fn read_stdin(context: &Context) -> Result<String, Failure> {
         .input
         .require_stdin("pass each clause as a quoted argument")?;
     let bytes = blocking(|| read_bounded(std::io::stdin(), "standard input")).await?;
-    let (mut lines, mut text) = (Lines::new(&bytes[..]), String::new());
+    let mut lines = Lines::new(&bytes[..]);
+    let mut text = String::new();
     let mut number = 0;
     while let Some(line) = lines
         .next()

@@ -68,7 +68,8 @@ struct Etcd(Child);
 impl Etcd {
     /// Returns once etcd serves clients, which is after it has replayed its log.
     async fn start(tool: &Path, dir: &Dir, flag: &str) -> (Etcd, Channel) {
-        let ([client, peer], log) = (free_urls(), dir.0.path().join("log"));
+        let [client, peer] = free_urls();
+        let log = dir.0.path().join("log");
         let flags = format!(
             "--name=m --data-dir=. --initial-cluster=m={peer} --listen-peer-urls={peer} \
              --initial-advertise-peer-urls={peer} --listen-client-urls={client} \
@@ -111,10 +112,8 @@ impl Drop for Etcd {
 
 /// Sends requests, which etcd may reject.
 async fn send(channel: &Channel, workload: &mut Workload, count: usize) {
-    let (mut kv, mut lease) = (
-        KvClient::new(channel.clone()),
-        LeaseClient::new(channel.clone()),
-    );
+    let mut kv = KvClient::new(channel.clone());
+    let mut lease = LeaseClient::new(channel.clone());
     for _ in 0..count {
         match workload.operation(true) {
             Operation::Put(request) => drop(kv.put(request).await),
@@ -136,7 +135,9 @@ fn append(dir: &Dir, requests: &[wire::Request]) {
         .write(true)
         .open(path)
         .unwrap();
-    let (mut segment, mut offset, mut len) = (Segment::default(), 0, [0; 4]);
+    let mut segment = Segment::default();
+    let mut offset = 0;
+    let mut len = [0; 4];
     while file.read_exact_at(&mut len, offset).is_ok() && len != [0; 4] {
         let mut record = vec![0; u32::from_le_bytes(len) as usize];
         file.read_exact_at(&mut record, offset + 8).unwrap();
@@ -162,7 +163,8 @@ fn append(dir: &Dir, requests: &[wire::Request]) {
 
 /// Describes the state line by line, without the history that a compaction removes eventually.
 fn describe(mut snapshot: EtcdSnapshot) -> Vec<String> {
-    let (records, compacted) = (records(&snapshot), snapshot.contents.compacted);
+    let records = records(&snapshot);
+    let compacted = snapshot.contents.compacted;
     let (old, new) =
         records.split_at(records.partition_point(|r| r.meta.mod_revision <= compacted));
     let is_kept = |r: &&Record| {
@@ -198,7 +200,8 @@ fn describe(mut snapshot: EtcdSnapshot) -> Vec<String> {
 async fn replay_matches_etcd() {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
     for tool in installations() {
-        let (dir, is_old) = (Dir(TempDir::new().unwrap()), tool.ends_with("etcdctl"));
+        let dir = Dir(TempDir::new().unwrap());
+        let is_old = tool.ends_with("etcdctl");
         let mut workload = Workload { seed, is_old };
         let (etcd, channel) = Etcd::start(&tool, &dir, "--backend-batch-interval=1h").await;
         send(&channel, &mut workload, 200).await;
@@ -235,7 +238,8 @@ async fn replay_matches_etcd() {
 #[tokio::test]
 async fn checksums_reproduce_the_hashes_of_etcd() {
     for tool in installations() {
-        let (dir, is_old) = (Dir(TempDir::new().unwrap()), tool.ends_with("etcdctl"));
+        let dir = Dir(TempDir::new().unwrap());
+        let is_old = tool.ends_with("etcdctl");
         let (etcd, channel) = Etcd::start(&tool, &dir, "--backend-batch-interval=1h").await;
         let mut kv = KvClient::new(channel.clone());
         send(&channel, &mut Workload { seed: 2, is_old }, 200).await;
@@ -272,7 +276,8 @@ async fn members_are_recovered_after_a_snapshot_and_after_a_restore() {
     for tool in installations() {
         let dir = Dir(TempDir::new().unwrap());
         let (etcd, channel) = Etcd::start(&tool, &dir, "--snapshot-count=3").await;
-        let (mut cluster, mut kv) = (ClusterClient::new(channel.clone()), KvClient::new(channel));
+        let mut cluster = ClusterClient::new(channel.clone());
+        let mut kv = KvClient::new(channel);
         // etcd dials the learner, so its port stays reserved.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let urls = vec![format!("http://{}", listener.local_addr().unwrap())];
@@ -281,7 +286,8 @@ async fn members_are_recovered_after_a_snapshot_and_after_a_restore() {
             is_learner: true,
         };
         let added = cluster.member_add(add).await.unwrap().into_inner();
-        let (header, id) = (added.header.unwrap(), added.member.unwrap().id);
+        let header = added.header.unwrap();
+        let id = added.member.unwrap().id;
         // etcd may drop a membership change that directly follows another.
         kv.put(put("k", "")).await.unwrap();
         cluster

@@ -38,7 +38,8 @@ impl Segment {
     }
 
     fn next(&self, member_id: u64) -> Segment {
-        let (bytes, cluster_id) = (Vec::new(), 9);
+        let bytes = Vec::new();
+        let cluster_id = 9;
         let segment = Segment { bytes, ..*self }.record(wire::RECORD_CRC, &());
         segment.record(
             wire::RECORD_IDENTITY,
@@ -77,7 +78,8 @@ impl Segment {
 
     fn entry(mut self, kind: i32, message: &impl Message) -> Segment {
         self.last.index += 1;
-        let (LogId { index, term }, data) = (self.last, message.encode_to_vec().into());
+        let LogId { index, term } = self.last;
+        let data = message.encode_to_vec().into();
         self.record(
             wire::RECORD_ENTRY,
             &wire::Entry {
@@ -90,7 +92,8 @@ impl Segment {
     }
 
     fn request(self, operation: Operation) -> Segment {
-        let (caller, operation) = (Caller::default(), Some(operation));
+        let caller = Caller::default();
+        let operation = Some(operation);
         self.entry(wire::ENTRY_NORMAL, &wire::Request { caller, operation })
     }
 
@@ -245,10 +248,8 @@ fn overwritten_entries_are_dropped_and_uncommitted_ones_applied() {
 #[test]
 fn received_snapshot_takes_effect_once_it_is_committed() {
     let old = Segment::new(1).put("x").put("y").put("z");
-    let (uncommitted, file) = (
-        old.clone().snapshot(3, 3),
-        snap("0/members/1/raftAttributes"),
-    );
+    let uncommitted = old.clone().snapshot(3, 3);
+    let file = snap("0/members/1/raftAttributes");
     for segment in [&old.commit(3), &uncommitted] {
         assert_eq!(Dir::new(segment).with(SNAP, &file).keys(), "xyz");
     }
@@ -369,7 +370,8 @@ fn damaged_wal_is_refused_or_yields_a_prefix() {
             dir = dir.wal(0, &bytes);
             if let Ok(snapshot) = dir.replay() {
                 // A plausible length beyond the end of the file looks like a torn write.
-                let (keys, is_torn) = (keys(&snapshot), !snapshot.warnings.is_empty());
+                let keys = keys(&snapshot);
+                let is_torn = !snapshot.warnings.is_empty();
                 let is_prefix = is_torn && offset % 8 < 4 && "abc".starts_with(&keys);
                 assert!(keys == "abc" || is_prefix, "byte {offset} ^ {mask}: {keys}");
             }
@@ -572,7 +574,9 @@ fn replay_finds_the_stored_keys_that_the_log_refers_to() {
 
 #[test]
 fn lease_checkpoint_is_applied() {
-    let (id, ttl, remaining_ttl) = (1, 60, 10);
+    let id = 1;
+    let ttl = 60;
+    let remaining_ttl = 10;
     let leases = vec![wire::Checkpoint { id, remaining_ttl }];
     let segment = Segment::new(1)
         .request(Operation::LeaseGrant(pb::LeaseGrantRequest { ttl, id }))

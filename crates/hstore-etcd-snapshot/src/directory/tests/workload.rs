@@ -66,7 +66,8 @@ impl Workload {
         let root = |operation| request("root", u64::MAX, operation);
         let mut requests = Vec::new();
         for _ in 0..count {
-            let (user, revision) = (self.pick(&NAMES), self.pick(&[1, 9999, 9999, 9999]));
+            let user = self.pick(&NAMES);
+            let revision = self.pick(&[1, 9999, 9999, 9999]);
             let is_root = user == "root" && self.is_old;
             let revision = if is_root { u64::MAX } else { revision };
             let kind = self.pick(&[AlarmType::Nospace, AlarmType::Corrupt]);
@@ -89,7 +90,8 @@ impl Workload {
 
     /// Unless `is_rich`, a transaction has no nesting, and its puts have no options.
     pub(super) fn operation(&mut self, is_rich: bool) -> Operation {
-        let (id, ttl) = (self.below(4) - 1, self.pick(&[600, 900, i64::MAX]));
+        let id = self.below(4) - 1;
+        let ttl = self.pick(&[600, 900, i64::MAX]);
         match self.below(20) {
             0 => Operation::Compaction(pb::CompactionRequest {
                 revision: self.below(30) + self.pick(&[1, 99_999]),
@@ -109,13 +111,12 @@ impl Workload {
         if !self.is_old && self.below(10) == 0 {
             range_end = key.clone();
         }
-        let (password, hashed_password) = (String::new(), BASE64_STANDARD.encode(&key));
+        let password = String::new();
+        let hashed_password = BASE64_STANDARD.encode(&key);
         // etcd 3.4 logs passwords in plain text, and hashing many of them is slow.
         let no_password = self.is_old || self.below(4) == 0;
-        let (options, perm_type) = (
-            Some(UserAddOptions { no_password }),
-            self.pick(&[0, 1, 1, 2, 2, 7]),
-        );
+        let options = Some(UserAddOptions { no_password });
+        let perm_type = self.pick(&[0, 1, 1, 2, 2, 7]);
         match self.below(50) {
             0 => Operation::AuthDisable(()),
             1 => Operation::UserDelete(pb::AuthUserDeleteRequest { name }),
@@ -172,7 +173,8 @@ impl Workload {
     }
 
     fn op(&mut self, is_rich: bool) -> Op {
-        let ((key, range_end), revision) = (self.range(), self.pick(&[0, -1, 2, 40, 99_999]));
+        let (key, range_end) = self.range();
+        let revision = self.pick(&[0, -1, 2, 40, 99_999]);
         match self.below(6) {
             0 => Op::RequestRange(pb::RangeRequest {
                 key,
@@ -193,7 +195,8 @@ impl Workload {
     }
 
     fn compare(&mut self) -> pb::Compare {
-        let ((key, range_end), target) = (self.range(), self.below(6) as i32);
+        let (key, range_end) = self.range();
+        let target = self.below(6) as i32;
         let target_union = Some(match self.pick(&[target, target, target, 0]) {
             0 => TargetUnion::Version(self.below(3)),
             1 => TargetUnion::CreateRevision(self.below(900)),
@@ -223,7 +226,8 @@ impl Workload {
     }
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
-        let ((key, range_end), prev_kv) = (self.range(), self.below(4) == 0);
+        let (key, range_end) = self.range();
+        let prev_kv = self.below(4) == 0;
         pb::DeleteRangeRequest {
             key,
             range_end,
@@ -232,7 +236,8 @@ impl Workload {
     }
 
     fn range(&mut self) -> (Bytes, Bytes) {
-        let (key, end) = (self.pick(&KEYS), self.pick(&["", "", "\0", "c", "f"]));
+        let key = self.pick(&KEYS);
+        let end = self.pick(&["", "", "\0", "c", "f"]);
         let is_valid = end == "\0" || end > key;
         (key.into(), if is_valid { end } else { "" }.into())
     }

@@ -49,7 +49,8 @@ pub(super) async fn run(calls: Arc<Calls>, key: Bytes) {
 impl Calls {
     /// Takes the next calls to evaluate. If there are none, unregisters the key's task.
     fn next_chain(&self, key: &Bytes) -> Option<Vec<Call>> {
-        let (is_leader, now) = (self.consensus.leads_quorum(), Instant::now());
+        let is_leader = self.consensus.leads_quorum();
+        let now = Instant::now();
         let mut state = self.state.lock();
         let waiting = state.waiting.get_mut(key)?;
         let mut chain = Vec::with_capacity(waiting.len().min(CHAIN_CALLS_MAX));
@@ -98,7 +99,8 @@ impl Calls {
                 None => self.reject(call.pending),
             }
         }
-        let (mut unfinished, mut is_overtaken) = (Vec::new(), false);
+        let mut unfinished = Vec::new();
+        let mut is_overtaken = false;
         for (position, (mut call, result)) in submitted.into_iter().enumerate() {
             match timeout_at(call.pending.deadline, result).await {
                 Ok(Ok(Ok(outcome))) if is_retry(&outcome) => {

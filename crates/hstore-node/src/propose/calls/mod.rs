@@ -69,7 +69,8 @@ impl Calls {
         env: &Env,
         shutdown: Shutdown,
     ) -> Arc<Calls> {
-        let (store, function_bytes_max) = (consensus.store().clone(), limits.bytes_max / 4);
+        let store = consensus.store().clone();
+        let function_bytes_max = limits.bytes_max / 4;
         let clock = consensus.cluster_clock().clone();
         let runner = Runner::new(
             store,

@@ -180,7 +180,8 @@ impl Runner {
         };
         let mut value = record.map(|record| record.value);
         let auth = self.store.auth();
-        let (mut proposals, mut bytes) = (Vec::new(), 0);
+        let mut proposals = Vec::new();
+        let mut bytes = 0;
         for call in calls {
             let function = self.function(&call.function).filter(|_| {
                 auth.check_read(&call.principal, &keys).is_ok()

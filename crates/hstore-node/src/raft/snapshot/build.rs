@@ -27,7 +27,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             });
         }
         let files = self.snapshots.clone();
-        let (store, log) = (self.store.clone(), self.log.clone());
+        let store = self.store.clone();
+        let log = self.log.clone();
         let build = move || {
             let failed = |fault| files.shutdown.store_failed(&store, &fault);
             let (path, header) = store.checkpoint().map_err(failed)?;

@@ -110,7 +110,9 @@ struct Transfer<'a> {
 impl Transfer<'_> {
     /// Sends the rest of the snapshot. Fails with `Network` if the connection does.
     async fn run(&mut self, mut duplex: Duplex) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-        let (snapshots, to, ttl) = (self.snapshots, self.to, self.ttl);
+        let snapshots = self.snapshots;
+        let to = self.to;
+        let ttl = self.ttl;
         self.record(self.received);
         let first = SnapshotChunk {
             begin: Some(self.begin.clone()),
@@ -129,7 +131,8 @@ impl Transfer<'_> {
                 return Err(retry_later(&reason));
             }
         }
-        let (mut window, mut offset) = (Window::new(), self.received);
+        let mut window = Window::new();
+        let mut offset = self.received;
         while !snapshots.is_postponed(to) {
             while offset < self.begin.len && window.has_room() {
                 let mut bytes = self.read_from(offset).await?;
@@ -168,7 +171,8 @@ impl Transfer<'_> {
         self.received = received;
         self.chunks
             .retain(|(start, chunk)| start + chunk.len() as u64 > received);
-        let (index, len) = (self.reader.header().last.index.0, self.begin.len);
+        let index = self.reader.header().last.index.0;
+        let len = self.begin.len;
         if !self.snapshots.is_postponed(self.to) {
             self.snapshots.record_sent(
                 self.to,

@@ -18,7 +18,8 @@ async fn revisions_share_a_delivery_only_after_a_large_fan_out() {
         let mut stream = fixture.watch((0..watchers).map(|_| live(prefix("k"))));
         drain(&mut stream);
         let (applied, changes) = watch::channel(AppliedState::default());
-        let (hub, history) = (fixture.hub.clone(), fixture.history());
+        let hub = fixture.hub.clone();
+        let history = fixture.history();
         let mut tail = pin!(run_tail(hub, history, changes, Duration::from_mins(1)));
         let mut poll = || assert!(tail.as_mut().now_or_never().is_none());
         poll();
@@ -42,7 +43,8 @@ async fn pause_grows_only_while_writes_are_frequent() {
     let mut stream = fixture.watch((0..400).map(|_| live(prefix("k"))));
     drain(&mut stream);
     let (applied, changes) = watch::channel(AppliedState::default());
-    let (hub, history) = (fixture.hub.clone(), fixture.history());
+    let hub = fixture.hub.clone();
+    let history = fixture.history();
     let mut tail = pin!(run_tail(hub, history, changes, Duration::from_mins(1)));
     let mut poll = || assert!(tail.as_mut().now_or_never().is_none());
     poll();
@@ -75,7 +77,8 @@ async fn compaction_during_the_pause_cancels_no_watcher() {
     let mut fixture = Fixture::new();
     let mut stream = fixture.watch((0..200).map(|_| live(prefix("k"))));
     let (applied, changes) = watch::channel(AppliedState::default());
-    let (hub, history) = (fixture.hub.clone(), fixture.history());
+    let hub = fixture.hub.clone();
+    let history = fixture.history();
     let mut tail = pin!(run_tail(hub, history, changes, Duration::from_mins(1)));
     let mut poll = || {
         applied.send_modify(|_| ());

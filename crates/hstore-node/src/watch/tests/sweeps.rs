@@ -100,7 +100,9 @@ fn event_does_not_overtake_the_check_of_permissions() {
     let mut stream = fixture.watch([anonymous("idle"), anonymous("secret")]);
     drain(&mut stream);
     fixture.put("secret", "1");
-    let (name, user, role) = ("root".into(), "root".into(), "root".into());
+    let name = "root".into();
+    let user = "root".into();
+    let role = "root".into();
     let key = TokenKey([1; 32]);
     let enable = [
         AuthCommand::UserAdd {

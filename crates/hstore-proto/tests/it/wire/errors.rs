@@ -73,7 +73,8 @@ fn detail_has_escaped_cause_and_advice() {
 fn request_errors_match_etcd() {
     use RequestError::{InvalidSort, MissingOperation, UnknownComparison};
     use Violation::*;
-    let (bytes, limit) = (9, 8);
+    let bytes = 9;
+    let limit = 8;
     for (violation, code) in [
         (EmptyKey, "empty_key"),
         (DuplicateKey, "duplicate_key"),
@@ -101,7 +102,8 @@ fn request_errors_match_etcd() {
 
 #[test]
 fn state_machine_refusals_match_etcd() {
-    let (compacted, current) = (Revision(3), Revision(9));
+    let compacted = Revision(3);
+    let current = Revision(9);
     for (refusal, code) in [
         (Refusal::Compacted { compacted }, "compacted"),
         (Refusal::FutureRevision { current }, "future_revision"),
@@ -155,7 +157,8 @@ fn custom_messages_are_percent_encoded() {
     let status = status::with_text(ErrorCode::Unsupported, status::CUSTOM_SORT);
     let message = "RangeStream%20does%20not%20support%20custom%20sort%20orders";
     check(status, "unsupported", "12", message);
-    let (code, grpc_code) = (ErrorCode::InvalidArgument, Code::FailedPrecondition);
+    let code = ErrorCode::InvalidArgument;
+    let grpc_code = Code::FailedPrecondition;
     let status = status::failure_as(code, grpc_code, "100% \u{e9} {?} <#>", "cause");
     let message = "100%25%20%C3%A9%20%7B%3F%7D%20%3C%23%3E";
     check(status, "invalid_argument", "9", message);

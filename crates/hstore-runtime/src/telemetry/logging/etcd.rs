@@ -28,7 +28,8 @@ where
         let level = Level::DEBUG.min(*metadata.level()).as_str().to_lowercase();
         write!(writer, r#"{{"level":"{level}","ts":""#)?;
         SystemTime.format_time(&mut writer)?;
-        let (target, line) = (metadata.target(), metadata.line().unwrap_or(0));
+        let target = metadata.target();
+        let line = metadata.line().unwrap_or(0);
         write!(writer, r#"","caller":"{target}:{line}""#)?;
         let mut fields = Fields(Vec::new());
         event.record(&mut fields);

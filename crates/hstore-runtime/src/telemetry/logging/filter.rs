@@ -26,7 +26,8 @@ const ALIASES: [(&str, &str); 10] = [
 /// A bare level applies to hstore's crates. Libraries log only errors unless a directive names
 /// them; openraft logs nothing, because it reports every failed heartbeat as an error.
 pub(super) fn parse(text: &str) -> Option<EnvFilter> {
-    let (mut default, mut explicit) = (None, Vec::new());
+    let mut default = None;
+    let mut explicit = Vec::new();
     for directive in hstore_term::text::split_list(text) {
         if let Some(level) = level(directive) {
             let libraries = level.min(LevelFilter::ERROR);

@@ -102,7 +102,8 @@ fn midpoint(index: usize) -> u64 {
     if index < 4 {
         return index as u64;
     }
-    let (exponent, quarter) = (index / 4 + 1, index as u64 % 4);
+    let exponent = index / 4 + 1;
+    let quarter = index as u64 % 4;
     let width = 1 << (exponent - 2);
     (4 + quarter) * width + width / 2
 }

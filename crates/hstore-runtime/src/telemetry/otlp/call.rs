@@ -61,7 +61,8 @@ impl TracedCall {
 
     /// Encodes the trace ID and the `forward` span ID for the leader.
     pub(super) fn token(&self) -> Bytes {
-        let (trace, forward) = (self.trace.to_be_bytes(), self.forward.to_be_bytes());
+        let trace = self.trace.to_be_bytes();
+        let forward = self.forward.to_be_bytes();
         Bytes::from([&trace[..], &forward].concat())
     }
 
@@ -111,7 +112,8 @@ pub(super) fn leader_spans(remote: &RemoteTrace) -> Vec<Span> {
     let Some(started_at) = remote.moments.queued else {
         return Vec::new();
     };
-    let (trace, clock) = (u128::from_be_bytes(*trace), Clock::now());
+    let trace = u128::from_be_bytes(*trace);
+    let clock = Clock::now();
     let mut root = span(
         trace,
         &clock,

@@ -25,7 +25,8 @@ impl TraceParent {
     /// trace.
     pub(super) fn from_headers(headers: &HeaderMap) -> Option<TraceParent> {
         let mut values = headers.get_all(TRACEPARENT).iter();
-        let (first, second) = (values.next()?, values.next());
+        let first = values.next()?;
+        let second = values.next();
         if second.is_some() {
             return None;
         }

@@ -20,7 +20,8 @@ pub(super) struct Tail {
 impl Tail {
     /// Opens the log before its last `lines` lines.
     pub(super) fn open(path: &Path, lines: u64) -> io::Result<Tail> {
-        let (mut file, mut newer) = (BufReader::new(File::open(path)?), Vec::new());
+        let mut file = BufReader::new(File::open(path)?);
+        let mut newer = Vec::new();
         let mut found = 0;
         loop {
             while file.skip_until(b'\n')? > 0 {
@@ -80,7 +81,8 @@ impl Tail {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        let (old, new) = (self.file.get_ref().metadata()?, file.metadata()?);
+        let old = self.file.get_ref().metadata()?;
+        let new = file.metadata()?;
         Ok((new.ino() != old.ino() || new.len() < self.file.stream_position()?).then_some(file))
     }
 }

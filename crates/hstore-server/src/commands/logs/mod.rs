@@ -28,10 +28,8 @@ const OTHER_LOGS: &str = "without --detach or --shell, a node logs to its termin
                           try journalctl -u hstore, docker logs or kubectl logs";
 
 pub(super) async fn run(args: &Logs, output: Output) -> Result<Exit, CommandError> {
-    let (host, cluster) = (
-        args.selector.host.as_deref(),
-        args.selector.cluster.as_deref(),
-    );
+    let host = args.selector.host.as_deref();
+    let cluster = args.selector.cluster.as_deref();
     let target = match &args.node {
         Some(node) => target::find(node, host, cluster, Scope::DefaultHost).await?,
         None => target::find_host(host.unwrap_or_default(), cluster, Scope::DefaultHost).await?,
@@ -109,7 +107,8 @@ async fn print_recent(
     for line in lines.iter().take(args.lines as usize) {
         printer.print(&format_line(line));
     }
-    let (mut last, mut connection) = (lines.pop(), Some(node));
+    let mut last = lines.pop();
+    let mut connection = Some(node);
     while args.follow && printer.error.is_none() {
         sleep(POLL_INTERVAL).await;
         let was_connected = connection.is_some();

@@ -59,7 +59,8 @@ impl Cluster {
         let probes = members
             .iter()
             .map(|it| check_health(dialer, &given, cluster_id, it));
-        let (mut healthy, mut versions) = (Vec::new(), Vec::new());
+        let mut healthy = Vec::new();
+        let mut versions = Vec::new();
         for (member, probe) in members.iter().zip(join_all(probes).await) {
             let name = name(member);
             if member.is_learner {

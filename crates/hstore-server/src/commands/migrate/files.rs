@@ -92,7 +92,8 @@ fn print(contents: &Contents, voters: &[&str], warnings: &[String], output: Outp
         "hstore can convert this data: revision {revision}, {leases} leases, {users} users, {roles} roles"
     ));
     if !voters.is_empty() {
-        let (majority, names) = (voters.len() / 2 + 1, voters.join(", "));
+        let majority = voters.len() / 2 + 1;
+        let names = voters.join(", ");
         output::print_line(format_args!(
             "it takes over once it runs on {majority} of these voters: {}",
             escape::line(&names)

@@ -209,8 +209,10 @@ impl LocalMember {
 }
 
 fn check_disk(options: &Options, report: &mut Report) {
-    let (data, wal_dir) = (options.data_dir(), options.wal_dir());
-    let (shown, wal_dir) = (data.display(), wal_dir.as_deref());
+    let data = options.data_dir();
+    let wal_dir = options.wal_dir();
+    let shown = data.display();
+    let wal_dir = wal_dir.as_deref();
     // etcd's lock tells its directory from an old copy.
     if !EtcdData::open(&data, wal_dir).is_err_and(|it| it.code == ErrorCode::DataInUse) {
         let message = format!("{shown} is not the readable directory of a running etcd");

@@ -61,7 +61,8 @@ pub(super) async fn run(
             _ => error,
         })?;
 
-    let (keys, revision) = (phrase::count(compared.keys, "key"), contents.revision);
+    let keys = phrase::count(compared.keys, "key");
+    let revision = contents.revision;
     report.pass(
         "rehearsal",
         format!("converted {keys}, equal to etcd's at revision {revision}"),
@@ -106,7 +107,8 @@ fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
     if free >= needed {
         return Ok(());
     }
-    let (free, needed) = (output::bytes(free), output::bytes(needed));
+    let free = output::bytes(free);
+    let needed = output::bytes(needed);
     let message = format!("the rehearsal needs {needed}, but {shown} has {free} free");
     Err(CommandError::new(ErrorCode::DiskFull, message).hint(DIR_HINT))
 }
@@ -117,11 +119,13 @@ fn convert(
     file: &Path,
     builder: &DataDirBuilder,
 ) -> Result<(Contents, Vec<String>, Duration), CommandError> {
-    let (disk, mut progress) = (builder.disk(), progress_printer());
+    let disk = builder.disk();
+    let mut progress = progress_printer();
     let snapshot = EtcdSnapshot::open(&*disk, file, &mut progress).map_err(file_error)?;
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
-    let (started_at, mut conversion) = (Instant::now(), Conversion::start(&builder.data)?);
+    let started_at = Instant::now();
+    let mut conversion = Conversion::start(&builder.data)?;
     snapshot
         .write(&mut conversion.segments, &mut progress)
         .map_err(file_error)?;

@@ -99,7 +99,8 @@ impl Report {
 
     fn print_text(&self, is_ready: bool) {
         for check in &self.checks {
-            let (status, message) = (check.status, escape::line(&check.message));
+            let status = check.status;
+            let message = escape::line(&check.message);
             output::print_line(format_args!("{status:11}{:14}{message}", check.name));
             for line in check.hint.iter().flat_map(|hint| hint.lines()) {
                 output::print_line(format_args!("{:25}help: {line}", ""));

@@ -41,10 +41,8 @@ pub(crate) async fn run(command: CertificateCommand, output: Output) -> Result<E
 pub(super) async fn list_with_current(
     node: &AdminClient,
 ) -> Result<(ListCredentialsResponse, BTreeSet<u64>), AdminError> {
-    let (all, current) = (
-        node.list_credentials().await?,
-        node.credentials_of_current_ca().await?,
-    );
+    let all = node.list_credentials().await?;
+    let current = node.credentials_of_current_ca().await?;
     Ok((all, current.iter().map(|it| it.serial).collect()))
 }
 

@@ -27,7 +27,8 @@ const PASSWORD_FILE: &str = "password";
 
 pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, CommandError> {
     let view = find_cluster(&args.selector, None).await?;
-    let (node, user) = (&view.nodes[0], &args.name);
+    let node = &view.nodes[0];
+    let user = &args.name;
     let default_dir = || PathBuf::from(format!("./{}-credentials", user.replace('/', "_")));
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     let IssueCredentialsResponse {
@@ -102,7 +103,8 @@ async fn issue(
     args: &Credentials,
     dir: &Path,
 ) -> Result<IssueCredentialsResponse, CommandError> {
-    let (user, ttl) = (&args.name, args.ttl);
+    let user = &args.name;
+    let ttl = args.ttl;
     let request = async |is_upgraded: bool| {
         if is_upgraded {
             return node.issue_credentials(user, ttl, !args.no_password).await;
@@ -124,7 +126,8 @@ async fn issue(
         Err(error) if error.code == ErrorCode::UserNotFound => None,
         Err(error) => return Err(error.into()),
     };
-    let (user_exists, had_dir) = (existing.is_some(), dir.exists());
+    let user_exists = existing.is_some();
+    let had_dir = dir.exists();
     let mut is_created = false;
     let result = async {
         prepare_dir(dir, user_exists && !is_upgraded)?;
@@ -201,7 +204,9 @@ pub(super) fn write_new(path: &Path, contents: &str) -> Result<(), CommandError>
 /// Returns one line for each kind of client.
 fn usage(user: &str, cluster: &str, dir: &Path, hosts: &[String], has_password: bool) -> String {
     let file = |name| quote(&dir.join(name).to_string_lossy());
-    let (ca, cert, key) = (file("ca.pem"), file("cert.pem"), file("key.pem"));
+    let ca = file("ca.pem");
+    let cert = file("cert.pem");
+    let key = file("key.pem");
     let flags = format!("--cacert {ca} --cert {cert} --key {key}");
     let context = quote(cluster);
     let first = hosts.first().map_or("", String::as_str);

@@ -63,7 +63,8 @@ async fn fetch_trust(host: &str, secret: SharedSecret) -> Result<Trust, CommandE
     for (candidate, probed) in credentials.probe(host).await? {
         match probed {
             Ok(_node) => {
-                let (address, host) = (candidate.address, &candidate.host);
+                let address = candidate.address;
+                let host = &candidate.host;
                 let member = AdminClient::connect(address, host, Some(&dialer), None).await?;
                 let response = member.enroll(Vec::new().into()).await?;
                 return Trust::decode(&response.trust).map_err(trust_error);

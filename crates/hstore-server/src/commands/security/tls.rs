@@ -164,7 +164,8 @@ async fn finish_rotation(
 async fn status(members: &Members, output: Output) -> Exit {
     let states = members.states().await;
     let mut table = Table::new(&["MEMBER", "MODE", "VERSION", "CA", "FIRST EXPIRY"]);
-    let (mut rows, mut errors) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut errors = Vec::new();
     for (member, state) in &states {
         let name = &member.name;
         match state {

@@ -40,7 +40,8 @@ async fn create(
             }
         })
         .await?;
-    let (token, TokenInfo { id, expires_s }) = (created.token, created.info.unwrap_or_default());
+    let token = created.token;
+    let TokenInfo { id, expires_s } = created.info.unwrap_or_default();
     if output.is_json() {
         output::print_line(json!({ "token": token, "id": id, "expires_s": expires_s }));
     } else {

@@ -143,7 +143,8 @@ impl Simulation {
 
     /// Advances a node by one step: a start, one probe, a decision or a write to disk.
     fn step(&mut self, node: usize, is_lost: bool) -> Result<(), &'static str> {
-        let (size, incarnation) = (self.machines.len(), self.machines[node].incarnation);
+        let size = self.machines.len();
+        let incarnation = self.machines[node].incarnation;
         let begin_round = |agreement| Process::Empty {
             agreement,
             round: Vec::new(),

@@ -106,7 +106,8 @@ impl Waiter<'_> {
 
     /// Explains the wait if the seeds expect the default ports, and this node had to choose others.
     fn explain_port(&self, own: &ProbeResponse, results: &[SeedResult]) -> Option<String> {
-        let (mut client, mut peer) = (self.ports.client.bound, self.ports.peer.bound);
+        let mut client = self.ports.client.bound;
+        let mut peer = self.ports.peer.bound;
         let port = client.port();
         let is_default = |result: &SeedResult| {
             let seed = result.seed.trim_end_matches(')');
@@ -149,7 +150,8 @@ impl Waiter<'_> {
                 && bound.any(|bound| bound.port() == seed.port() && !bound.ip().is_loopback())
         };
         let probed = join_all(seeds.iter().map(|seed| credentials.probe(seed))).await;
-        let (mut results, mut rejection) = (Vec::new(), None);
+        let mut results = Vec::new();
+        let mut rejection = None;
         for (seed, probes) in seeds.iter().zip(probed) {
             let mut responses = Vec::new();
             for (candidate, result) in probes.unwrap_or_default() {
@@ -168,7 +170,8 @@ impl Waiter<'_> {
                 && responses.len() < 2
                 && responses.iter().all(|(_, response)| response.is_none())
             {
-                let (seed, responses) = (seed.clone(), vec![own.clone()]);
+                let seed = seed.clone();
+                let responses = vec![own.clone()];
                 results.push(SeedResult { seed, responses });
             } else {
                 results.extend(SeedResult::per_address(seed, &responses));

@@ -102,7 +102,8 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         "stray" => Directory::StrayMarker,
         stage => Directory::Member(identity(stage).unwrap()),
     };
-    let (join, host) = (cluster(case[2]), cluster(case[3]));
+    let join = cluster(case[2]);
+    let host = cluster(case[3]);
     let wanted = match case[1] {
         "none" => None,
         "name" => Some("blue".to_owned()),
@@ -183,7 +184,8 @@ fn every_combination_of_facts_has_the_decision_in_the_table() {
 
 #[test]
 fn refusal_names_the_cause_and_the_remedy() {
-    let (own, other) = (&identity("member").unwrap(), &cluster("other").unwrap());
+    let own = &identity("member").unwrap();
+    let other = &cluster("other").unwrap();
     let wanted = "green";
     for (refusal, code, cause, remedy) in [
         (

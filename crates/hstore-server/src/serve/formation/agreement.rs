@@ -95,7 +95,8 @@ impl Agreement<'_> {
         let (one, other) = self
             .differences()
             .max_by_key(|(id, _)| self.has_diverged(*id))?;
-        let (one, other) = (self.own.etcd.name(one), self.own.etcd.name(other));
+        let one = self.own.etcd.name(one);
+        let other = self.own.etcd.name(other);
         Some(if self.is_undecided() {
             // `doctor` merges the reports that have the same text.
             undecided(one.min(other), one.max(other))

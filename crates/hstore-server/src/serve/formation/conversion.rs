@@ -74,7 +74,8 @@ impl Conversion {
         let machine = machine
             .into_new_cluster(0, false)
             .expect("the revision is unchanged");
-        let (mut initial, dir) = (builder.initial_cluster(LogIndex(1)), builder.snapshot_dir());
+        let mut initial = builder.initial_cluster(LogIndex(1));
+        let dir = builder.snapshot_dir();
         // A member that has installed this snapshot can then reach the founder at once.
         for (member, ports) in initial.membership.members.values_mut().zip(ports) {
             member.peer_address.clone_from(&ports.peer.advertised);

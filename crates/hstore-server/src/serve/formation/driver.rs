@@ -100,7 +100,8 @@ impl Formation<'_> {
         if let Some(address) = member.etcd_address() {
             node.ports.peer.advertised = address;
         }
-        let (exchange, address) = (node.exchange, &node.ports.peer.advertised);
+        let exchange = node.exchange;
+        let address = &node.ports.peer.advertised;
         member.state.joining_address = start.is_joining.then(|| host_port(address).to_owned());
         exchange.publish(&member.state);
         let identity = watch::Sender::new(ProbeResponse {
@@ -152,7 +153,8 @@ impl Formation<'_> {
 
     /// Returns the cluster to join, or `None` once this member is elected.
     async fn elect(&mut self) -> Result<Option<(Peer, ClusterView)>, CommandError> {
-        let (mut rounds, exchange) = (Rounds::new(self.node.options.progress), self.node.exchange);
+        let mut rounds = Rounds::new(self.node.options.progress);
+        let exchange = self.node.exchange;
         let is_takeover = self.member.state.is_takeover();
         let is_forced = self.start.forces_new_cluster && self.member.state.source != Source::Empty;
         if is_forced && !self.member.state.is_elected() {
@@ -288,7 +290,8 @@ impl Formation<'_> {
     }
 
     fn report(&mut self, peers: &[Peer], reason: Option<String>) {
-        let (own, listed) = (&self.member.state, &self.member.record.listed);
+        let own = &self.member.state;
+        let listed = &self.member.record.listed;
         if !own.is_takeover() {
             return;
         }
@@ -318,7 +321,8 @@ impl Formation<'_> {
         let voters = || self.member.record.listed.iter().filter(|it| !it.is_learner);
         let is_dialed_by_etcd = self.node.exchange.running_etcd().is_some();
         voters().find_map(|other| {
-            let (name, address) = (&other.name, &other.address);
+            let name = &other.name;
+            let address = &other.address;
             let is_dialed = match peers.iter().find(|peer| peer.address == *address) {
                 Some(peer) => {
                     peer.lists_this_node
@@ -387,7 +391,8 @@ impl Formation<'_> {
             return Ok(());
         }
         self.listeners.release().await;
-        let (node, mut api) = (self.node, self.api.clone());
+        let node = self.node;
+        let mut api = self.api.clone();
         let memory_bytes = node
             .settings
             .memory_bytes

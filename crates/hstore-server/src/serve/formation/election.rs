@@ -56,10 +56,8 @@ pub(super) fn next_step<'a>(own: &State, peers: &'a [Peer]) -> Step<'a> {
 /// Updates `own` with the latest responses. `matches` compares its data with that of a peer.
 pub(super) fn observe(own: &mut State, peers: &[Peer], matches: impl Fn(&State) -> Option<bool>) {
     if own.is_takeover() && own.is_ready {
-        let (before, mut compared) = (
-            own.etcd.compared.take().unwrap_or_default(),
-            BTreeSet::new(),
-        );
+        let before = own.etcd.compared.take().unwrap_or_default();
+        let mut compared = BTreeSet::new();
         let states = waiting(peers).map(|peer| &peer.state);
         for other in states.filter(|it| {
             it.is_ready && it.source == own.source && it.etcd.member != own.etcd.member
@@ -330,7 +328,8 @@ fn wait_reason(own: &State, peers: &[Peer]) -> String {
             None => "the members are electing the founder of the cluster".to_owned(),
         };
     }
-    let (found, voters) = (count(own, electorate(own, peers)), own.listed_voters);
+    let found = count(own, electorate(own, peers));
+    let voters = own.listed_voters;
     if own.is_takeover() {
         let too_few = || {
             format!(

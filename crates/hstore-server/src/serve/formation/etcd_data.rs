@@ -184,7 +184,8 @@ impl EtcdData {
 
     /// Checks that etcd's files can be set aside, and that no others are in the way.
     pub(super) fn check_layout(&self) -> Result<(), CommandError> {
-        let (data, shown) = (&self.data, self.data.display());
+        let data = &self.data;
+        let shown = self.data.display();
         if is_fenced(data) {
             return Ok(());
         }
@@ -209,7 +210,8 @@ impl EtcdData {
     }
 
     fn check_disk(&self) -> Result<(), CommandError> {
-        let (data, shown) = (&self.data, self.data.display());
+        let data = &self.data;
+        let shown = self.data.display();
         if is_fenced(data) {
             return Ok(());
         }
@@ -217,7 +219,8 @@ impl EtcdData {
         let database = fs::metadata(data.join("member/snap/db")).io_context(&shown)?;
         let needed = EtcdData::needed_bytes(database.len());
         if free < needed {
-            let (free, needed) = (output::bytes(free), output::bytes(needed));
+            let free = output::bytes(free);
+            let needed = output::bytes(needed);
             return Err(command_error!(
                 DiskFull,
                 "the conversion needs {needed}, but {shown} has {free} free"

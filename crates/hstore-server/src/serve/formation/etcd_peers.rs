@@ -177,10 +177,8 @@ impl Voter {
     }
 
     async fn hash(&self, revision: Option<i64>) -> Option<Hash> {
-        let (mut checked, request) = (
-            self.checked.subscribe(),
-            json!({ "revision": revision.unwrap_or(0) }),
-        );
+        let mut checked = self.checked.subscribe();
+        let request = json!({ "revision": revision.unwrap_or(0) });
         let response = tokio::select! {
             // A frozen member must not prolong the pause.
             biased;

@@ -79,10 +79,8 @@ pub(crate) fn abort(data: &Path) -> Result<bool, CommandError> {
              member then withdraws its vote, and can be aborted too"
         )));
     }
-    let (kept, copy) = (
-        data.join(ETCD_KEPT),
-        format!("{}.copy", formation_record::FILE.name),
-    );
+    let kept = data.join(ETCD_KEPT);
+    let copy = format!("{}.copy", formation_record::FILE.name);
     // Without its record, the member is a new candidate, which voids the votes for it.
     for name in [&copy, formation_record::FILE.name, SEGMENTS, STAGING] {
         remove(data, name)?;

@@ -98,7 +98,8 @@ impl Member {
 
     fn open_etcd(&mut self, start: &EtcdStart) -> Result<(), CommandError> {
         let etcd = EtcdData::open(&self.data, start.wal_dir.as_deref())?;
-        let (summary, is_restored) = (etcd.summary.clone(), etcd.is_restored());
+        let summary = etcd.summary.clone();
+        let is_restored = etcd.is_restored();
         if summary.is_removed && !start.forces_new_cluster {
             return Err(removed_member());
         }
@@ -367,7 +368,8 @@ impl Member {
 /// Ranks a restored directory by the revision of its data. The revision to which the restore
 /// skipped only tells when that ran.
 fn restored_source(data: &Path) -> Result<Source, CommandError> {
-    let (disk, dir) = (OsDisk::new(), data.join("snapshots"));
+    let disk = OsDisk::new();
+    let dir = data.join("snapshots");
     let read_machine = || {
         let (path, _header) = newest_unverified(&disk, &dir).ok()?.snapshot?;
         let snapshot = SnapshotReader::open(&disk, &path).ok()?;

@@ -215,7 +215,8 @@ impl Monitor {
 
     /// Lists the other initial members as unstarted, so that each joins with its role.
     async fn reserve(&mut self, own_url: &str) -> Result<(), CommandError> {
-        let (node, listed) = (&self.node, &self.record.listed);
+        let node = &self.node;
+        let listed = &self.record.listed;
         // A URL lasts whatever the flags say, which may predate a `member update` in etcd.
         let is_takeover = matches!(self.record.source, Source::Etcd { .. });
         let keeps_urls = listed
@@ -337,7 +338,8 @@ impl Monitor {
 
     /// Takes one step. The barrier is a `CORRUPT` alarm of this node.
     async fn dissolve(&mut self, step: Step, cluster: u64) -> Result<(), CommandError> {
-        let (kind, node) = (AlarmKind::Corrupt, self.node.status().node);
+        let kind = AlarmKind::Corrupt;
+        let node = self.node.status().node;
         let (change, barrier) = match step {
             Step::Stay => return Ok(()),
             Step::Store => (None, Barrier::Stored),

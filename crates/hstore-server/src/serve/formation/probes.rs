@@ -134,7 +134,8 @@ impl Exchange {
                 "takeover from etcd"
             );
         };
-        let (phase, on_etcd) = (phase.as_str(), on_etcd.join(","));
+        let phase = phase.as_str();
+        let on_etcd = on_etcd.join(",");
         if problem.is_some() {
             tracing::error!(
                 phase,

@@ -40,8 +40,11 @@ impl Confirmation {
         etcd: &EtcdData,
         security: &Security,
     ) -> Option<impl Future<Output = Option<Confirmation>> + use<>> {
-        let (compacted, mut remaining) = (etcd.compacted()?, BTreeSet::from_iter(&own.etcd.voters));
-        let (mut earlier, mut after, mut end) = (Vec::new(), i64::MAX, i64::MAX);
+        let compacted = etcd.compacted()?;
+        let mut remaining = BTreeSet::from_iter(&own.etcd.voters);
+        let mut earlier = Vec::new();
+        let mut after = i64::MAX;
+        let mut end = i64::MAX;
         remaining.take(&own.etcd.member)?;
         for Peer { state, .. } in peers {
             if state.source == own.source && remaining.remove(&state.etcd.member) {

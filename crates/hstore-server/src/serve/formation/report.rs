@@ -23,10 +23,8 @@ pub(super) fn waiting(
 ) -> Takeover {
     let on_etcd = || listed.iter().filter(|it| !replaced.contains(&it.address));
     let responding = on_etcd().filter(|it| runs_etcd(&it.address)).count();
-    let (agreement, spare) = (
-        Agreement::new(own, peers),
-        responding.checked_sub(own.majority()),
-    );
+    let agreement = Agreement::new(own, peers);
+    let spare = responding.checked_sub(own.majority());
     let states = || {
         peers
             .iter()
@@ -43,7 +41,8 @@ pub(super) fn waiting(
     let difference = agreement.problem().filter(|_| !has_founder);
     let conflict = election::takeover_conflict(own, peers).or(obstacle.connection);
     let is_blocked = conflict.is_some() || difference.is_some() && agreement.is_undecided();
-    let (problem, back) = (difference.or(conflict), way_back(own));
+    let problem = difference.or(conflict);
+    let back = way_back(own);
     let phase = match spare {
         _ if !own.is_ready => TakeoverPhase::Verifying,
         _ if own.etcd.is_fenced() && (missing == 0 || has_founder) => TakeoverPhase::Converting,

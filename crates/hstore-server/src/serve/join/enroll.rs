@@ -173,7 +173,8 @@ impl NodeCredentials<'_> {
     ) -> Result<ProbeResponse, CommandError> {
         static IS_CLIENT: Mutex<BTreeMap<u16, bool>> = Mutex::new(BTreeMap::new());
         let known = || IS_CLIENT.lock().unwrap_or_else(PoisonError::into_inner);
-        let (port, client) = (candidate.address.port(), self.security.dialer(Port::Client));
+        let port = candidate.address.port();
+        let client = self.security.dialer(Port::Client);
         let dialer = |is_client| if is_client { client.as_ref() } else { peer };
         let is_client = known().get(&port).copied().unwrap_or(port == CLIENT_PORT);
         let first = match probe(candidate, dialer(is_client)).await {

@@ -43,7 +43,8 @@ impl Locator<'_> {
         wait: Duration,
         progress: Progress,
     ) -> Result<ClusterView, CommandError> {
-        let (start, mut reported) = (Instant::now(), String::new());
+        let start = Instant::now();
+        let mut reported = String::new();
         let limit = if wait < REPORTED_WAIT_MAX {
             format!(" for up to {}", format_duration(wait))
         } else {
@@ -88,7 +89,8 @@ impl Locator<'_> {
 
     async fn find(&self) -> Result<ClusterView, CommandError> {
         let token = self.credentials.token;
-        let (settings, seeds) = (self.settings, &self.settings.seeds);
+        let settings = self.settings;
+        let seeds = &self.settings.seeds;
         let is_secure = self.is_secure();
         let host = match self.host {
             // A node with that name may have started since the last attempt.
@@ -195,7 +197,8 @@ impl Locator<'_> {
             ));
         }
         // An administrator of a secure cluster needs no token.
-        let (member, security) = (&view.nodes[0], self.credentials.security);
+        let member = &view.nodes[0];
+        let security = self.credentials.security;
         if !member
             .trust()
             .await

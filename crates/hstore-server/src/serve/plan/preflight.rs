@@ -30,7 +30,8 @@ pub(crate) struct Preflight {
 
 impl Preflight {
     pub(crate) fn check(plan: &StartPlan) -> Result<Preflight, CommandError> {
-        let (settings, security) = (&plan.settings, &plan.security);
+        let settings = &plan.settings;
+        let security = &plan.security;
         open_files::check(&plan.location.data)?;
         // The listen addresses may need them already.
         hstore_runtime::peer::restore_addresses(&plan.location.data);

@@ -20,7 +20,8 @@ impl<'a> Assessment<'a> {
         survivor: &'a Survivor,
         assume_down: bool,
     ) -> Result<Assessment<'a>, CommandError> {
-        let (own, membership) = (&survivor.identity, &survivor.membership);
+        let own = &survivor.identity;
+        let membership = &survivor.membership;
         let machine = survivor.store().machine();
         Ok(Assessment {
             old: OldCluster::probe(&survivor.data, own, membership, machine.trust()).await?,
@@ -99,7 +100,8 @@ impl<'a> Assessment<'a> {
 
     /// Returns the risks of recovering this survivor.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let (own, membership) = (self.survivor.identity.node, &self.survivor.membership);
+        let own = self.survivor.identity.node;
+        let membership = &self.survivor.membership;
         let mut warnings = self.survivor.losses.warnings();
         if membership.members.keys().any(|node| *node != own) {
             warnings.push(format!(
@@ -149,7 +151,8 @@ impl<'a> Assessment<'a> {
     }
 
     fn members(&self) -> impl Iterator<Item = (&str, &str, bool, &'static str)> {
-        let (own, membership) = (self.survivor.identity.node, &self.survivor.membership);
+        let own = self.survivor.identity.node;
+        let membership = &self.survivor.membership;
         membership.members.iter().map(move |(node, member)| {
             let state = match self.old.members.get(node) {
                 Some(Presence::Running) => "running",

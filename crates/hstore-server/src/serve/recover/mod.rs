@@ -169,7 +169,8 @@ async fn dry_run(data: &Path, args: &Recover, output: Output) -> Result<Exit, Co
 
 fn read(data: &Path, args: &Recover) -> Result<Survivor, CommandError> {
     bootstrap::check_finished(data)?;
-    let (identity, staging) = (member_identity(data)?, Staging::create(data)?);
+    let identity = member_identity(data)?;
+    let staging = Staging::create(data)?;
     block_in_place(|| Survivor::read(data, identity, staging, args.discard_damaged))
 }
 
@@ -190,7 +191,8 @@ fn lock_without_writing(data: &Path) -> Result<File, CommandError> {
     let file = file.or_else(|_read_only| File::open(&path));
     let file = file.io_context(path.display())?;
     wait_for_lock(|| {
-        let (dir, path) = (data.to_owned(), path.clone());
+        let dir = data.to_owned();
+        let path = path.clone();
         file.try_lock().map_err(|error| match error {
             TryLockError::Error(source) => LockError::Io { path, source },
             TryLockError::WouldBlock => LockError::DataInUse { dir, pid: None },
@@ -212,10 +214,8 @@ fn wait_for_lock<T>(try_lock: impl Fn() -> Result<T, LockError>) -> Result<T, Co
 }
 
 fn confirm(survivor: &Survivor) -> Result<(), CommandError> {
-    let (name, cluster) = (
-        survivor.record.current_name(),
-        &survivor.identity.cluster_name,
-    );
+    let name = survivor.record.current_name();
+    let cluster = &survivor.identity.cluster_name;
     if !prompt::is_interactive() {
         return Err(command_error!(
             InvalidArgument,

@@ -109,11 +109,13 @@ fn replay_log(
 
 /// Applies a blank entry for each lost one before `next`.
 fn skip_to(replay: &Replay, next: LogIndex, losses: &mut Losses) -> Result<(), ReplayError> {
-    let (store, first) = (replay.store(), replay.next_index());
+    let store = replay.store();
+    let first = replay.next_index();
     if first >= next {
         return Ok(());
     }
-    let (last, after) = (Some(LogIndex(next.0 - 1)), store.revision());
+    let last = Some(LogIndex(next.0 - 1));
+    let after = store.revision();
     losses.entries.push(LostEntries { first, last, after });
     let applied = store.stats().applied.unwrap_or_default();
     for index in (first.0..next.0).map(LogIndex) {
@@ -128,7 +130,8 @@ fn replay_run(
     mut run: Range<LogIndex>,
     losses: &mut Losses,
 ) -> Result<(), ReplayError> {
-    let (progress, first_new) = (Progress::new("replaying the log", 0), replay.next_index());
+    let progress = Progress::new("replaying the log", 0);
+    let first_new = replay.next_index();
     while !run.is_empty() {
         for entry in reader.read(run.clone(), READ_BYTES)? {
             run.start = LogIndex(entry.id.index.0 + 1);

@@ -67,7 +67,8 @@ impl Sources {
             ..Sources::default()
         };
         let [files, engine] = VIEWS.map(|name| scratch.join(name));
-        let (snapshots, wal) = (data.join("snapshots"), data.join("wal"));
+        let snapshots = data.join("snapshots");
+        let wal = data.join("wal");
         for view in [&files, &engine] {
             clone_tree(&snapshots, &view.join("snapshots"), |from, to| {
                 symlink(from, to)
@@ -193,7 +194,8 @@ impl Sources {
     }
 
     fn find_store(&mut self, view: &Path, cluster: ClusterId) -> Result<(), CommandError> {
-        let (store, copy) = (self.data.join("store"), view.join("store"));
+        let store = self.data.join("store");
+        let copy = view.join("store");
 
         let target = replay_target(view, cluster)?;
         let setup = StoreConfig {
@@ -252,7 +254,8 @@ fn clone_tree(from: &Path, to: &Path, clone: fn(&Path, &Path) -> io::Result<()>)
     }
     for entry in fs::read_dir(std::path::absolute(from)?)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             clone_tree(&from, &to, clone)?;
         } else if from

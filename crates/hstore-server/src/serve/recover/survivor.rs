@@ -87,7 +87,8 @@ impl Survivor {
             return Err(CommandError::new(code, message).hint(DAMAGE_HINT));
         };
         if !losses.is_empty() && !discards_damaged {
-            let (data, lost) = (data.display(), losses.describe().join("; "));
+            let data = data.display();
+            let lost = losses.describe().join("; ");
             let has = if losses.is_certain() {
                 "has"
             } else {
@@ -153,7 +154,8 @@ impl Survivor {
     /// Writes the new node's files and commits the recovery. Unless `is_exact`, the first start
     /// raises the revision further.
     pub(super) fn commit(self, bump: u64, is_exact: bool) -> Result<(), CommandError> {
-        let (mut machine, revision) = (self.store().machine(), self.store().revision());
+        let mut machine = self.store().machine();
+        let revision = self.store().revision();
         if removal::is_recorded(&self.data, &self.identity) || certificates::is_erased(&self.data) {
             replace_keys(&mut machine, &self.data)?;
         } else if let Some(trust) = self.exposed_trust() {
@@ -256,7 +258,8 @@ fn single_node_cluster(identity: &Identity, name: &str, index: LogIndex) -> NewC
 
 /// Converts an error that occurred in `path`, which the message names unless it does already.
 pub(super) fn damaged(path: &Path, error: &ReplayError) -> CommandError {
-    let (path, mut message) = (path.display().to_string(), error.to_string());
+    let path = path.display().to_string();
+    let mut message = error.to_string();
     if !message.contains(&path) {
         message = format!("{path}: {message}");
     }

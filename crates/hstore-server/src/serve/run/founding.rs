@@ -41,7 +41,8 @@ pub(crate) async fn replicate_ca(
     let hosts = vec![server.member.client_address.clone()];
     let token = wants_token.then(|| trust.create_token(TOKEN_LIFETIME, hosts));
     let token = token.transpose().map_err(trust_error)?;
-    let (node, bytes) = (&server.node, trust.encode());
+    let node = &server.node;
+    let bytes = trust.encode();
     loop {
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         // The document comes last, because its version records that both steps are done.
@@ -67,7 +68,8 @@ pub(crate) async fn wait_for_members(
     progress: Progress,
 ) {
     let expected = server.initial_voters.unwrap_or(1);
-    let (mut state, mut rounds) = (server.node.leader_state(), Rounds::new(progress));
+    let mut state = server.node.leader_state();
+    let mut rounds = Rounds::new(progress);
     loop {
         let formed = state.wait_for(|state| match &state.membership.voters[..] {
             [voters] => voters.len() >= expected,
@@ -92,7 +94,8 @@ pub(crate) fn resume_leases(node: &Node, data: &Path, settings: &Settings) {
     node.pause_leases(was_etcd);
     if was_etcd {
         // The setting is half of etcd's.
-        let (node, delay) = (node.clone(), 4 * settings.election);
+        let node = node.clone();
+        let delay = 4 * settings.election;
         tokio::spawn(async move {
             let _running = timeout(delay, node.failed()).await;
             node.pause_leases(false);

@@ -46,7 +46,8 @@ impl Listeners {
         certificates: &Certificates,
         split: &Arc<SplitDetector>,
     ) -> Result<Listeners, CommandError> {
-        let (node, security) = (context.node.clone(), certificates.security.clone());
+        let node = context.node.clone();
+        let security = certificates.security.clone();
         let gate = Arc::clone(&split.gate);
         let seeds = (!settings.seeds.is_empty())
             .then(|| seeds::monitor(node.clone(), security.clone(), settings, Arc::clone(split)));
@@ -73,7 +74,9 @@ impl Listeners {
             this.standby
                 .add_port(purpose, ListenAddress::of(&socket).map_err(resource_error)?);
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
-            let (port, tasks, peers) = (purpose.port(), &mut this.tasks, this.peers.clone());
+            let port = purpose.port();
+            let tasks = &mut this.tasks;
+            let peers = this.peers.clone();
             match purpose {
                 Purpose::Client { .. } | Purpose::MixedClient => {
                     let api = api.accepting_with(purpose.security(&security));
@@ -99,7 +102,8 @@ impl Listeners {
         }
         if !settings.no_mdns && !client.ip().is_loopback() {
             let status = node.status();
-            let (id, name) = (node.cluster_id().to_string(), status.cluster_name);
+            let id = node.cluster_id().to_string();
+            let name = status.cluster_name;
             let instance = format!("{id}-{}", status.node);
             match Advertisement::start(&instance, &name, &id, client) {
                 Ok(advertisement) => this.spawn(async move {

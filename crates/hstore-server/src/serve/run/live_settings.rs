@@ -17,7 +17,8 @@ pub(super) async fn apply_changes(
 ) {
     let mut settings = server.node.subscribe_settings();
     let mut record = server.record.clone();
-    let (mut state, mut registered) = (server.node.leader_state(), None);
+    let mut state = server.node.leader_state();
+    let mut registered = None;
     loop {
         settings.borrow_and_update();
         let effective = server.node.effective();

@@ -146,7 +146,8 @@ pub(super) async fn become_ready(
 
 /// Keeps a node that replaces this replica from becoming a voter, even without `--replica`.
 async fn record_learner(server: &RunningServer) {
-    let (node, deadline) = (&server.node, Instant::now() + LEADER_TIMEOUT);
+    let node = &server.node;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     let id = server.identity.node;
     let record = async {
         node.caught_up(deadline).await?;
@@ -245,11 +246,9 @@ async fn promoted_unannounced(node: &Node) {
 /// Finishes a join that was interrupted after the node became a learner. It uses the peer protocol,
 /// which needs no credentials, and continues in the background while there is no quorum.
 async fn finish_join(server: &mut RunningServer) {
-    let (node, id, member) = (
-        server.node.clone(),
-        server.identity.node,
-        server.member.clone(),
-    );
+    let node = server.node.clone();
+    let id = server.identity.node;
+    let member = server.member.clone();
     let promotion = tokio::spawn(async move {
         while node.end_reason()().is_none() {
             let mut steps =

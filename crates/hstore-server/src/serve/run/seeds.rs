@@ -78,7 +78,8 @@ async fn run(
 /// Passes the members' addresses on to a node without a leader, and returns the foreign seeds.
 async fn round(node: &Node, credentials: NodeCredentials<'_>, seeds: &[String]) -> Vec<Foreign> {
     // The member list has the current scheme of a seed.
-    let (roster, mut seeds) = (node.roster(), seeds.to_vec());
+    let roster = node.roster();
+    let mut seeds = seeds.to_vec();
     for url in roster
         .peer_addresses()
         .into_values()
@@ -101,7 +102,8 @@ async fn round(node: &Node, credentials: NodeCredentials<'_>, seeds: &[String]) 
                 node.hint_peer_address(NodeId(other.node_id), other.peer_address);
             }
             Ok(other) if ![0, node.cluster_id().0].contains(&other.cluster_id) => {
-                let (name, id) = (other.cluster_name, ClusterId(other.cluster_id));
+                let name = other.cluster_name;
+                let id = ClusterId(other.cluster_id);
                 foreign.push(Foreign::member(&host, &name, id));
             }
             // Every cluster has a CA of its own.

@@ -74,8 +74,10 @@ pub(crate) async fn wait(
     supervisor: &Supervisor,
 ) -> Result<ServeOutcome, CommandError> {
     let mut signals = Signals::listen(options.background)?;
-    let (name, stop_reason) = (server.member.name.clone(), server.node.end_reason());
-    let (json, log) = (options.progress == Progress::Json, options.background);
+    let name = server.member.name.clone();
+    let stop_reason = server.node.end_reason();
+    let json = options.progress == Progress::Json;
+    let log = options.background;
     set_failure_source(move || {
         let error = failure(&name, &stop_reason()?)?;
         Some(FatalReport { error, json, log })
@@ -176,7 +178,8 @@ async fn stand_by(
     registry: &Registry,
     supervisor: &Supervisor,
 ) -> Result<ShutdownMode, CommandError> {
-    let (mut standby, mut entry) = (Standby::new(&server), server.registry_entry());
+    let mut standby = Standby::new(&server);
+    let mut entry = server.registry_entry();
     entry.name = server.node.effective().name.to_string();
     // A new node that was still waiting for its cluster to form has not registered yet.
     let _only_a_hint = registry.publish(&entry, server.registry_details(registry, &entry));

@@ -75,8 +75,10 @@ pub(super) struct Standby {
 impl Standby {
     /// Copies the state that outlasts the node.
     pub(super) fn new(server: &RunningServer) -> Standby {
-        let (config, identity) = (server.listeners.standby.clone(), &server.identity);
-        let (lifecycle, data) = (Arc::clone(&config.lifecycle), server.data.display());
+        let config = server.listeners.standby.clone();
+        let identity = &server.identity;
+        let lifecycle = Arc::clone(&config.lifecycle);
+        let data = server.data.display();
         Standby {
             api: StandbyApi::new(
                 &server.node,
@@ -110,7 +112,8 @@ impl Standby {
             })?;
             let security = purpose.security(&self.config.certificates.security);
             let is_for_clients = !matches!(purpose, Purpose::Metrics { .. });
-            let (port, stop) = (purpose.port(), self.stop.clone());
+            let port = purpose.port();
+            let stop = self.stop.clone();
             self.listeners.spawn(
                 self.api
                     .serve(listener, security, port, is_for_clients, stop),

@@ -37,7 +37,8 @@ pub(super) fn monitor(
     split.gate.set(Cause::OtherSurvivor, true);
     Some(async move {
         // A node that has begun to serve continues, and only reports the other one.
-        let (mut is_closed, mut interval) = (true, INTERVAL_MIN);
+        let mut is_closed = true;
+        let mut interval = INTERVAL_MIN;
         while is_alone(&node) {
             let found = round(&node, &security, &addresses).await;
             is_closed = split.report(&node, Cause::OtherSurvivor, &found, is_closed);

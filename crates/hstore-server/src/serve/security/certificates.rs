@@ -133,10 +133,8 @@ pub(crate) fn restore_trust(data: &Path, document: &TrustDocument) -> Result<(),
     if !is_lost(data) {
         return Ok(());
     }
-    let (dir, trust) = (
-        data.join(DIR),
-        Trust::decode(&document.bytes).map_err(trust_error)?,
-    );
+    let dir = data.join(DIR);
+    let trust = Trust::decode(&document.bytes).map_err(trust_error)?;
     let restore = || {
         TRUST_FILE.write(data, encode(document.version, &trust).as_bytes())?;
         if is_erased(data) {
@@ -231,8 +229,10 @@ impl Certificates {
         own.retain(|it| it.role != "ca");
         let admin =
             (trust.mode() >= TlsMode::Prefer).then(|| self.admin_expires_s.load(Ordering::Relaxed));
-        let (cluster, host) = (hstore_term::clock::now(), hstore_term::clock::host_time());
-        let (earliest, latest) = (cluster.min(host), cluster.max(host));
+        let cluster = hstore_term::clock::now();
+        let host = hstore_term::clock::host_time();
+        let earliest = cluster.min(host);
+        let latest = cluster.max(host);
         let lifetime = self.names.lifetime;
         let mut expiries = own.iter().map(|it| it.expires_s).chain(admin);
         own.iter()
@@ -246,8 +246,8 @@ impl Certificates {
     /// Applies each newer document, and renews the certificates when they are due.
     pub(crate) async fn maintain(self, mut documents: watch::Receiver<TrustDocument>) {
         loop {
-            let (document, current) =
-                (documents.borrow_and_update().clone(), self.security.trust());
+            let document = documents.borrow_and_update().clone();
+            let current = self.security.trust();
             let version = current.as_ref().map_or(0, |(version, _)| *version);
             let is_due = current
                 .as_ref()
@@ -283,7 +283,8 @@ pub(super) async fn reload(security: Security, supplied: Supplied) {
     let mut seen = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let (security, supplied) = (security.clone(), supplied.clone());
+        let security = security.clone();
+        let supplied = supplied.clone();
         let check = spawn_blocking(move || {
             let digest = supplied.digest();
             if seen == Some(digest) {

@@ -173,7 +173,8 @@ pub(super) fn check(
     }
     let admits_any_peer = supplied.peer.is_some_and(|peer| peer.trusted_ca.is_none());
     for (purpose, ip) in exposed(hosts).filter(|_| !settings.insecure) {
-        let (flag, port) = (purpose.flag(), purpose.port());
+        let flag = purpose.flag();
+        let port = purpose.port();
         if port == Port::Peer && admits_any_peer {
             let message = format!("{flag} {ip} would accept any machine as a peer");
             return invalid(&message, "pass --peer-trusted-ca-file, or --insecure");

@@ -56,7 +56,8 @@ impl RequiredAuth {
 
     /// Runs until the node stops, because another member may disable authentication again.
     pub(crate) async fn maintain(mut self) {
-        let (mut changes, mut reported) = (self.node.subscribe_auth(), String::new());
+        let mut changes = self.node.subscribe_auth();
+        let mut reported = String::new();
         loop {
             changes.mark_unchanged();
             if let Err(error) = self.attempt().await {

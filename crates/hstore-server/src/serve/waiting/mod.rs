@@ -44,7 +44,8 @@ impl WaitingListeners {
             .filter(|(purpose, _)| is_wanted(purpose))
         {
             let listener = TcpListener::from_std(socket).map_err(resource_error)?;
-            let (port, stop) = (purpose.port(), listeners.stop.clone());
+            let port = purpose.port();
+            let stop = listeners.stop.clone();
             let mut api = api.clone();
             api.security = purpose.security(&api.security);
             let is_for_clients = matches!(purpose, Purpose::Client { .. } | Purpose::MixedClient);

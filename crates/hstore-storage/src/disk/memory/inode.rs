@@ -68,7 +68,8 @@ impl Inode {
 
     pub(super) fn set_len(&mut self, len: u64) {
         if len < self.len {
-            let (boundary, start) = (len / SECTOR_BYTES, (len % SECTOR_BYTES) as usize);
+            let boundary = len / SECTOR_BYTES;
+            let start = (len % SECTOR_BYTES) as usize;
             let beyond: Vec<u64> = self
                 .sectors
                 .range(boundary..)

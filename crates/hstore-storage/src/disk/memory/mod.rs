@@ -225,7 +225,8 @@ impl DiskState {
         files: &BTreeMap<PathBuf, InodeRef>,
         mut copy: impl FnMut(&Inode) -> Inode,
     ) -> MemoryDisk {
-        let (mut names, mut dirs) = (BTreeMap::new(), self.dirs.clone());
+        let mut names = BTreeMap::new();
+        let mut dirs = self.dirs.clone();
         for (path, node) in files {
             names.insert(path.clone(), Arc::new(Mutex::new(copy(&lock(node)))));
             dirs.extend(path.ancestors().skip(1).map(Path::to_path_buf));

@@ -67,7 +67,8 @@ impl Harness {
         self.revision += 1;
         let revision = Revision(self.revision);
         let mut expected = self.live(keys, revision).into_iter().zip(0..);
-        let (mut from, mut next) = (Some(keys.start().clone()), Position { revision, sub: 0 });
+        let mut from = Some(keys.start().clone());
+        let mut next = Position { revision, sub: 0 };
         while let Some(start) = from {
             from = self
                 .index
@@ -96,7 +97,8 @@ impl Harness {
             }
             self.index = builder.finish();
         } else {
-            let (mut sweep, step) = (Sweep::new(compacted), 1 + self.below(100));
+            let mut sweep = Sweep::new(compacted);
+            let step = 1 + self.below(100);
             while !self.index.sweep(&mut sweep, step, on_drop) {}
         }
         let mut expected = Vec::new();
@@ -116,14 +118,16 @@ impl Harness {
     }
 
     fn check(&mut self, prefix_lens: &[usize]) {
-        let (all, latest) = (KeyRange::From(Bytes::new()), Revision(self.revision));
+        let all = KeyRange::From(Bytes::new());
+        let latest = Revision(self.revision);
         for age in [0, 1, 3, 20, 100, 1000, i64::MAX] {
             let at = Revision(self.compacted.max(self.revision - age));
             let [start, end] = [(); 2].map(|()| Bytes::from(self.key(prefix_lens)));
             let one = KeyRange::One(start.clone());
             let prefix = KeyRange::prefix(&end);
             for keys in [all.clone(), one, prefix, KeyRange::Span { start, end }] {
-                let (live, step) = (self.live(&keys, at), 1 + self.below(200));
+                let live = self.live(&keys, at);
+                let step = 1 + self.below(200);
                 assert_eq!(count(&self.index, &keys, at, step).0, live.len() as u64);
                 assert!(scan_all(&self.index, &keys, at, step) == live);
             }
@@ -132,7 +136,8 @@ impl Harness {
             assert_eq!(self.index.get(key, latest), newest(records, latest));
         }
         for since in [Revision(0), Revision(latest.0 / 2), Revision(latest.0 - 1)] {
-            let (mut stored, mut from) = (Vec::new(), None);
+            let mut stored = Vec::new();
+            let mut from = None;
             while {
                 from = self
                     .index
@@ -148,7 +153,8 @@ impl Harness {
         }
         let live = self.live(&all, latest);
         for (key, meta) in &live {
-            let (key, since) = (Bytes::from(key.clone()), Revision(meta.mod_revision.0 - 1));
+            let key = Bytes::from(key.clone());
+            let since = Revision(meta.mod_revision.0 - 1);
             let found = self.index.seek_written(&all, Some(&key), since, 1);
             assert_eq!(found, Some((key, true)));
         }
@@ -170,7 +176,9 @@ impl Harness {
     }
 
     fn leaves(&self) -> usize {
-        let (start, end, mut leaves) = (None, None, 0);
+        let start = None;
+        let end = None;
+        let mut leaves = 0;
         let Ok(()) = self
             .index
             .tree
@@ -189,7 +197,9 @@ fn newest(records: &[Meta], at: Revision) -> Option<Meta> {
 
 /// Returns the count and the number of chunks that it took.
 fn count(index: &Index, keys: &KeyRange, at: Revision, step: usize) -> (u64, usize) {
-    let (mut count, mut chunks, mut next) = (0, 0, None);
+    let mut count = 0;
+    let mut chunks = 0;
+    let mut next = None;
     while chunks == 0 || next.is_some() {
         let chunk = index.count(keys, next.as_ref(), at, step);
         (count, chunks, next) = (count + chunk.count, chunks + 1, chunk.next);
@@ -206,7 +216,8 @@ fn grow_and_shrink(seed: u64, writes: usize, prefix_lens: &[usize]) {
     for is_rebuild in [false, true] {
         for round in [writes, writes / 10] {
             for _ in 0..round {
-                let (key, is_delete) = (harness.key(prefix_lens), harness.below(5) == 0);
+                let key = harness.key(prefix_lens);
+                let is_delete = harness.below(5) == 0;
                 harness.write(&key, is_delete);
             }
             harness.check(prefix_lens);

@@ -67,7 +67,8 @@ fn build(writes: &[Write]) -> (Index, Model) {
     let mut index = Index::default();
     let mut model = Model::default();
     let mut alive = BTreeMap::<u8, (Revision, i64)>::new();
-    let (mut revision, mut sub) = (Revision(2), 0);
+    let mut revision = Revision(2);
+    let mut sub = 0;
     for (key_id, is_delete, lease, starts_revision) in writes {
         if *starts_revision {
             revision = revision.next();
@@ -214,7 +215,8 @@ fn extreme_metadata_is_stored_without_loss() {
 #[test]
 fn tombstone_survives_compaction_at_its_revision() {
     let mut index = Index::default();
-    let (put, tombstone) = (record(2, 0, 1), record(3, 0, 0));
+    let put = record(2, 0, 1);
+    let tombstone = record(3, 0, 0);
     index.push(b"k", |_live| put);
     index.push(b"k", |_live| tombstone);
     let history = |index: &Index, compacted| {
@@ -250,7 +252,8 @@ fn sweep_step_is_bounded_for_long_history() {
         index.push(b"hot", |_live| record(n, 0, n));
     }
     let mut sweep = Sweep::new(Revision(RECORDS as i64));
-    let (mut dropped, mut is_done) = (Vec::new(), false);
+    let mut dropped = Vec::new();
+    let mut is_done = false;
     while !is_done {
         let before = dropped.len();
         is_done = index.sweep(&mut sweep, 1024, &mut |position| dropped.push(position));

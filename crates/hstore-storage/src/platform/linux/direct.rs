@@ -29,7 +29,8 @@ impl File for DirectFile {
         let len = (skipped + buffer.len()).next_multiple_of(ALIGN_BYTES);
         let mut memory = vec![0_u8; len + ALIGN_BYTES];
         let padding = memory.as_ptr().align_offset(ALIGN_BYTES);
-        let (aligned, mut done) = (&mut memory[padding..][..len], 0_usize);
+        let aligned = &mut memory[padding..][..len];
+        let mut done = 0_usize;
         // Only the end of the file is not aligned.
         while done < len && done.is_multiple_of(ALIGN_BYTES) {
             let position = offset - skipped as u64 + done as u64;

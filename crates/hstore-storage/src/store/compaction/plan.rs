@@ -199,7 +199,8 @@ impl Planner {
         let Some(first) = self.segments.get(index).filter(|it| !it.segment.is_active) else {
             return Plan::Seal;
         };
-        let (mut count, mut live_bytes) = (1, first.usage.live_bytes);
+        let mut count = 1;
+        let mut live_bytes = first.usage.live_bytes;
         let mut joins = |entry: &&SegmentEntry| {
             // A dead segment is dropped without any I/O, even from a full disk.
             let fits = first.usage.live_bytes > 0 || first.usage.garbage_bytes == 0;

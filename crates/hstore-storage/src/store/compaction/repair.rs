@@ -38,7 +38,8 @@ pub struct RecordRange {
 
 impl RecordRange {
     fn last(&self) -> Position {
-        let (revision, sub) = (Revision(self.last_revision), self.last_sub);
+        let revision = Revision(self.last_revision);
+        let sub = self.last_sub;
         Position { revision, sub }
     }
 }
@@ -85,7 +86,8 @@ impl Store {
             self.with_writer(|writer| self.seal(writer))?;
             return self.examine_segment(path);
         }
-        let (mut missing, mut provided) = (Vec::new(), BTreeMap::new());
+        let mut missing = Vec::new();
+        let mut provided = BTreeMap::new();
         for info in blocks {
             match entry.segment.file.read_listed_block(&info) {
                 Ok(_) => {}
@@ -120,7 +122,8 @@ impl Store {
             None => end_of(Revision(revision.0.saturating_sub(1))),
         };
         let mut packer = Packer::new(EXPORT_BYTES_MAX);
-        let (mut full, mut stamps) = (None, StampReader::new(self));
+        let mut full = None;
+        let mut stamps = StampReader::new(self);
         while full.is_none()
             && let Some((chunk, next)) = self.walk_step(&capture, cursor, range.last())?
         {
@@ -203,10 +206,13 @@ impl Store {
             Err(error) if error.is_damage() => return Ok(self.release_tombstones(&damaged.entry)),
             outline => outline?,
         };
-        let (mut blocks, mut records) = (blocks.iter().peekable(), Vec::new());
+        let mut blocks = blocks.iter().peekable();
+        let mut records = Vec::new();
         outline.visit(|key, meta| {
             if meta.is_tombstone() && blocks.peek().is_some_and(|it| it.first <= meta.position()) {
-                let (key, value, meta) = (Bytes::copy_from_slice(key), Bytes::new(), *meta);
+                let key = Bytes::copy_from_slice(key);
+                let value = Bytes::new();
+                let meta = *meta;
                 records.push(Record { key, value, meta });
             }
             if let Some(info) = blocks.next_if(|it| it.last == meta.position()) {

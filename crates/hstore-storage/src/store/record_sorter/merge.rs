@@ -47,7 +47,8 @@ struct Tournament<'r> {
 /// Visits the records of one or more runs in key order. For equal keys, earlier runs come first.
 pub(super) fn merge<'r>(runs: impl Iterator<Item = &'r [u8]>, mut visit: impl FnMut(&[u8], &Meta)) {
     let cursors: Vec<_> = runs.map(Cursor::new).collect();
-    let (code, leaves) = (Code::END, cursors.len());
+    let code = Code::END;
+    let leaves = cursors.len();
     let losers = vec![Player { code, run: 0 }; leaves];
     let mut tournament = Tournament { cursors, losers };
     let mut winner = tournament.start(1);
@@ -81,7 +82,8 @@ impl Tournament<'_> {
         if let Some(run) = node.checked_sub(self.cursors.len()) {
             return self.advance(run);
         }
-        let (left, right) = (self.start(2 * node), self.start(2 * node + 1));
+        let left = self.start(2 * node);
+        let right = self.start(2 * node + 1);
         self.play(node, left, right)
     }
 

@@ -90,7 +90,8 @@ fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
 /// Unlike prost's decoder, this is small enough to be inlined.
 #[inline]
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let (mut value, mut shift) = (0, 0);
+    let mut value = 0;
+    let mut shift = 0;
     loop {
         let byte = *bytes.split_off_first()?;
         value |= u64::from(byte & 0x7f) << shift;

@@ -87,7 +87,8 @@ pub(super) fn open_store(disk: Arc<MemoryDisk>) -> Store {
 }
 
 fn restore(bytes: &[u8], bump: u64, compacted: bool) -> Result<Store, StoreError> {
-    let (disk, dir) = (Arc::new(MemoryDisk::new()), snapshot_dir());
+    let disk = Arc::new(MemoryDisk::new());
+    let dir = snapshot_dir();
     let reader = open_backup(bytes)?;
     restore_snapshot(reader, disk.clone(), &dir, &new_cluster(), bump, compacted)?;
     Ok(open_store(disk))
@@ -266,7 +267,8 @@ fn initial_snapshot_accepts_only_ordered_records() {
 #[test]
 fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
     let machine = Machine::from_import(Revision(40), LeaseTime(0), []).unwrap();
-    let (disk, dir) = (Arc::new(MemoryDisk::new()), snapshot_dir());
+    let disk = Arc::new(MemoryDisk::new());
+    let dir = snapshot_dir();
     let mut writer = InitialSegments::create(disk.clone(), &dir).unwrap();
     let noise = (0..1_u32 << 18).flat_map(|it| crc32c::crc32c(&it.to_le_bytes()).to_le_bytes());
     let value: bytes::Bytes = noise.collect();
@@ -277,7 +279,8 @@ fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
             version: 1,
             ..Meta::default()
         };
-        let (key, value) = (revision.to_string().into(), value.clone());
+        let key = revision.to_string().into();
+        let value = value.clone();
         writer.push(&Record { key, value, meta }).unwrap();
     }
     let path = writer.write_manifest(&new_cluster(), machine).unwrap();
@@ -291,7 +294,8 @@ fn initial_manifest_and_all_its_segments_survive_a_power_loss() {
 
 #[test]
 fn state_of_newer_release_is_not_reported_as_corrupt() {
-    let (disk, mut machine) = (Arc::new(MemoryDisk::new()), Machine::default());
+    let disk = Arc::new(MemoryDisk::new());
+    let mut machine = Machine::default();
     machine.raise_cluster_version(ClusterVersion(99));
     let writer =
         InitialSnapshotWriter::create(disk.clone(), &snapshot_dir(), &new_cluster(), &machine);

@@ -24,7 +24,8 @@ fn world_with_overwrites(times: u32) -> World {
 #[test]
 fn compaction_deletes_dead_blocks_and_merges_sparse_ones() {
     let mut world = world_with_overwrites(20);
-    let (before, engine_before) = (world.store().stats(), world.store().engine_bytes());
+    let before = world.store().stats();
+    let engine_before = world.store().engine_bytes();
     assert_eq!(before.records, 600);
     world.compact_all();
     world.maintain_all();

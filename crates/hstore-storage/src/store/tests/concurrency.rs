@@ -80,7 +80,8 @@ fn concurrent_reads_see_entries_atomically() {
     let acknowledged = AtomicI64::new(0);
     let store = world.store.take().unwrap();
     let read_until_done = |entries_back| {
-        let (mut successes, mut iteration) = (0, 0);
+        let mut successes = 0;
+        let mut iteration = 0;
         while !done.load(Ordering::Acquire) || iteration < 20 {
             iteration += 1;
             let floor = acknowledged.load(Ordering::Acquire);
@@ -93,7 +94,8 @@ fn concurrent_reads_see_entries_atomically() {
         let readers = [3, 4].map(|back| scope.spawn(move || read_until_done(back)));
         // Every round waits for the operations of the previous one.
         let triggers = BACKGROUND.map(|operation| {
-            let ((trigger, rounds), store) = (mpsc::sync_channel(0), &store);
+            let (trigger, rounds) = mpsc::sync_channel(0);
+            let store = &store;
             scope.spawn(move || rounds.iter().for_each(|()| operation(store)));
             trigger
         });

@@ -81,7 +81,8 @@ fn previous_value_is_read_without_blocking_within_limit() {
     world.run([put(b"key", &incompressible(0))]);
     let store = world.store();
     store.flush().unwrap();
-    let (next, mut misses_left) = (Revision(store.revision().0 + 1), 1);
+    let next = Revision(store.revision().0 + 1);
+    let mut misses_left = 1;
     let mut previous = || store.try_previous(b"key", next, &mut misses_left);
     assert_eq!(previous().unwrap().unwrap().value, incompressible(0));
     assert_eq!(previous(), None);

@@ -73,7 +73,8 @@ fn hash_is_independent_of_block_layout_and_compaction_progress() {
         previous = Some(expected.hash);
     }
     assert_eq!(hash(&swept, 0), hash(&unflushed, current));
-    let (compacted, current) = (Revision(70), Revision(current));
+    let compacted = Revision(70);
+    let current = Revision(current);
     assert_eq!(hash(&swept, 69), Err(Refusal::Compacted { compacted }));
     let future = hash(&swept, current.0 + 1);
     assert_eq!(future, Err(Refusal::FutureRevision { current }));

@@ -121,7 +121,8 @@ fn chunk_never_splits_a_revision() {
     }
     world.run([delete(KeyRange::all())]);
     world.run([put(b"k", b"after")]);
-    let (store, from) = (world.store(), Revision(202));
+    let store = world.store();
+    let from = Revision(202);
     let tail = store.tail(from, 0).unwrap();
     assert_eq!((tail.records.len(), tail.next), (200, Revision(203)));
     let changes = || store.changes_from(&[KeyRange::all()], from, 0).unwrap();
@@ -239,7 +240,8 @@ fn changes_of_a_range_are_read_without_the_values_of_other_keys() {
         ("large/", false, 400, 450),
         ("busy/", true, 2000, 2100),
     ] {
-        let (keys, before) = ([KeyRange::prefix(&prefix.into())], reads());
+        let keys = [KeyRange::prefix(&prefix.into())];
+        let before = reads();
         assert_eq!(store.is_search_cheap(&keys, from), is_cheap, "{prefix}");
         let found = read_all(from, |at| store.changes_from(&keys, at, 64 << 10).unwrap());
         assert!(

@@ -25,7 +25,8 @@ fn write(disk: &Arc<MemoryDisk>, dir: &Path, seeds: &[u64]) -> InitialSegments {
             version: 1,
             ..Meta::default()
         };
-        let (key, value) = (revision.to_string().into(), noise(*seed, 10_000).into());
+        let key = revision.to_string().into();
+        let value = noise(*seed, 10_000).into();
         segments.push(&Record { key, value, meta }).unwrap();
         if revision.0 % 2 == 0 {
             segments.seal().unwrap();

@@ -89,7 +89,8 @@ fn index_usage_follows_keys_and_histories() {
 #[allow(clippy::disallowed_methods, reason = "the read must block")]
 fn reads_wait_while_the_store_has_no_index() {
     let world = leased();
-    let (store, (tx, rx)) = (world.store(), mpsc::sync_channel(1));
+    let store = world.store();
+    let (tx, rx) = mpsc::sync_channel(1);
     std::thread::scope(|scope| {
         let gate = store.free_large_index().unwrap();
         assert_eq!(store.try_range(&all_at(0)).unwrap(), None);

@@ -103,7 +103,8 @@ fn repair_never_revives_a_key_whose_tombstone_is_lost() {
         let mut world = world_with_tombstone(256);
         world.reopen();
         let segment = world.segments().remove(1).segment;
-        let (path, outline) = (&segment.file.path, segment.info.blocks_end + 20);
+        let path = &segment.file.path;
+        let outline = segment.info.blocks_end + 20;
         world.disk.flip(path, 30, in_block);
         world.disk.flip(path, outline.into(), in_outline);
         assert_eq!(scrub(&mut world), 1);

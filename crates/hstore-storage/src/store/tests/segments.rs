@@ -15,7 +15,8 @@ fn startup_reads_no_values() {
     let keys = world.store().stats().keys;
     for entry in world.segments() {
         let file = world.disk.open(&entry.segment.file.path, OpenMode::Write);
-        let (file, len) = (file.unwrap(), entry.segment.info.blocks_end as usize);
+        let file = file.unwrap();
+        let len = entry.segment.info.blocks_end as usize;
         file.write_at(0, &vec![0; len]).unwrap();
         file.sync_data().unwrap();
     }
@@ -32,7 +33,8 @@ fn startup_reads_no_values() {
 
 #[test]
 fn no_manifest_is_written_below_cluster_version_3() {
-    let (mut leader, replica) = (World::new().filled(), World::new());
+    let mut leader = World::new().filled();
+    let replica = World::new();
     let path = leader.snapshot_and_purge();
     install(replica.store(), &stream_bytes(leader.store())).unwrap();
     for world in [leader, replica] {

@@ -164,7 +164,9 @@ fn foreign_or_damaged_snapshot_is_rejected_without_effect() {
     assert_eq!(engines.len(), 1, "the incomplete engine is removed");
 
     let replica = receive(&world, &path);
-    let (store, disk, engines) = (replica.store(), replica.disk.as_ref(), &replica.engines);
+    let store = replica.store();
+    let disk = replica.disk.as_ref();
+    let engines = &replica.engines;
     let state = || (engines.current().unwrap(), store.content_hash().unwrap());
     let before = state();
     let len = SnapshotReader::open(disk, &path).unwrap().len_bytes();

@@ -21,7 +21,8 @@ fn assert_bounded(retained: u64, commands: impl Fn(u64) -> Vec<Command>) {
     let retained = retained + 100 * (400 + OVERHEAD);
     for only_flushes in [false, true] {
         let world = World::with_manifests(256);
-        let (store, segment_bytes) = (world.store(), world.setup().limits.segment_bytes);
+        let store = world.store();
+        let segment_bytes = world.setup().limits.segment_bytes;
         apply(store, 1, (0..100).map(|key| write(key, key, 400)));
         for step in 2..2000 {
             let mut commands = commands(step);

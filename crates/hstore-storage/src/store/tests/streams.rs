@@ -29,12 +29,14 @@ pub(super) fn install(store: &Store, bytes: &[u8]) -> Result<(), StoreError> {
 #[test]
 fn backup_writes_nothing_and_has_only_readable_records() {
     let world = World::with_manifests(256).filled();
-    let (store, mut counts) = (world.store(), Vec::new());
+    let store = world.store();
+    let mut counts = Vec::new();
     store.checkpoint().unwrap();
     for _ in 0..12 {
         let writes = world.disk.count(Operation::Write);
         let reader = store.spool_snapshot(&|| true).unwrap();
-        let (bytes, replica) = (read_all(&reader), World::new());
+        let bytes = read_all(&reader);
+        let replica = World::new();
         assert_eq!(bytes.len() as u64, reader.len_bytes());
         assert_eq!(world.disk.count(Operation::Write), writes);
         install(replica.store(), &bytes).unwrap();
@@ -52,7 +54,8 @@ fn backup_writes_nothing_and_has_only_readable_records() {
 fn backup_is_unchanged_by_compaction_and_installation() {
     let world = World::with_manifests(256).filled();
     let reader = world.store().spool_snapshot(&|| true).unwrap();
-    let (bytes, sizes) = (read_all(&reader), world.file_sizes());
+    let bytes = read_all(&reader);
+    let sizes = world.file_sizes();
     world.maintain_all();
     assert_eq!(world.file_sizes(), sizes, "a rewrite would free nothing");
     let world = world.filled();
@@ -69,7 +72,8 @@ fn backup_is_unchanged_by_compaction_and_installation() {
 
 /// Returns a store with as much garbage as compaction tolerates, and the next log index.
 fn updated_at_random() -> (World, Cell<u64>) {
-    let (world, next) = (World::with_manifests(256), Cell::new(1));
+    let world = World::with_manifests(256);
+    let next = Cell::new(1);
     for _ in 0..100 {
         update(world.store(), &next, 60);
         world.maintain_all();
@@ -104,7 +108,9 @@ fn compaction_offsets_the_writes_during_a_backup() {
             store.maintain().unwrap();
         }
         let expected = records(&store.spool_snapshot(&|| true).unwrap());
-        let (before, first, calls) = (store.segment_bytes(), next.get(), Cell::new(0));
+        let before = store.segment_bytes();
+        let first = next.get();
+        let calls = Cell::new(0);
         let write = || {
             if calls.replace(calls.get() + 1) % 10 == 0 {
                 update(store, &next, 1);
@@ -113,7 +119,8 @@ fn compaction_offsets_the_writes_during_a_backup() {
             true
         };
         let reader = store.spool_snapshot(&write).unwrap();
-        let (after, written) = (store.segment_bytes(), 200 * (next.get() - first));
+        let after = store.segment_bytes();
+        let written = 200 * (next.get() - first);
         assert!(after < before + written / 2, "{before} {after} {written}");
         assert!(records(&reader) == expected);
     }
@@ -143,7 +150,8 @@ fn backup_is_exact_if_a_segment_that_it_took_is_merged_with_older_ones() {
 fn single_pass_releases_the_segments_that_it_has_read() {
     let world = World::with_manifests(256).filled();
     let reader = world.store().spool_snapshot(&|| true).unwrap();
-    let (bytes, sizes) = (read_all(&reader), world.file_sizes());
+    let bytes = read_all(&reader);
+    let sizes = world.file_sizes();
     let reader = reader.single_pass();
     for (index, expected) in bytes.chunks(777).enumerate() {
         assert_eq!(reader.read_raw(777 * index as u64, 777).unwrap(), expected);
@@ -181,7 +189,8 @@ fn receiver_resumes_and_writes_one_copy() {
 fn receiver_rejects_every_flip_and_truncation() {
     let [mut leader, replica] = [256; 2].map(World::with_manifests);
     leader.run((0..3).map(|key| put(&[key], &noise(key.into(), 100))));
-    let (bytes, store) = (stream_bytes(leader.store()), replica.store());
+    let bytes = stream_bytes(leader.store());
+    let store = replica.store();
     for offset in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[offset] ^= 1 << (offset % 8);

@@ -20,7 +20,8 @@ fn world_with_document() -> World {
         bytes: Bytes::from_static(DOCUMENT),
     });
     let proposal = Proposal::new(Principal::Node, command);
-    let (time, proposals) = (LeaseTime(0), vec![proposal.encode()]);
+    let time = LeaseTime(0);
+    let proposals = vec![proposal.encode()];
     let mut world = World::new();
     world.apply(ApplyItem::Batch(Batch { time, proposals }.encode()));
     assert_eq!(world.store().trust().bytes, DOCUMENT);

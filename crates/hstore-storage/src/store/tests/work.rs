@@ -124,7 +124,8 @@ fn build(state: State, size: usize) -> (Store, Principal) {
     run(Command::Auth(AuthCommand::Enable {
         key: TokenKey([1; 32]),
     }));
-    let (name, revision) = ("app".into(), store.auth().revision());
+    let name = "app".into();
+    let revision = store.auth().revision();
     (store, Principal::User(Identity { name, revision }))
 }
 
@@ -137,7 +138,8 @@ fn txn(operation: impl Fn(usize) -> Operation) -> Txn {
 
 /// Returns the commands that keep the state awkward.
 fn other_commands() -> Vec<Command> {
-    let (node, leader) = (NodeId(9), LeaderId::default());
+    let node = NodeId(9);
+    let leader = LeaderId::default();
     let settings = ChangeSettings {
         expected: None,
         changes: vec![SettingChange::set(None, SettingValue::QuotaBytes(None))],
@@ -259,7 +261,8 @@ fn visits(state: State, (store, user): &(Store, Principal), command: &Command) -
         result = run(store, time, &Principal::Node, command.clone()).result;
     }
     assert_ne!(result, Err(Refusal::Malformed), "{command:?}");
-    let (visits, charge) = (VISITS.get() - before, counts.total() + counts.writes + 1);
+    let visits = VISITS.get() - before;
+    let charge = counts.total() + counts.writes + 1;
     assert!(
         visits <= VISITS_PER_KEY * charge,
         "{state:?}: {visits} visits for a charge of {charge}: {command:?}"

@@ -227,7 +227,8 @@ impl World {
     }
 
     pub(super) fn log_range(&self) -> LogRange {
-        let (purged, last) = (self.purged, self.log.last().map(|(id, _)| *id));
+        let purged = self.purged;
+        let last = self.log.last().map(|(id, _)| *id);
         let last = last.filter(|_| last != purged);
         LogRange { purged, last }
     }
@@ -439,7 +440,8 @@ pub(super) fn assert_matches_model(store: &Store, model: &Model) {
         .take(8)
     {
         let (expected, _) = model.times_ms.iter().rfind(|it| it.1 == time_ms).unwrap();
-        let (time_ms, is_age) = (*time_ms, false);
+        let time_ms = *time_ms;
+        let is_age = false;
         let found = store.revision_at(TimeQuery { time_ms, is_age }, &ClockHistory::default());
         let revision = *expected;
         assert_eq!(found.unwrap(), Ok(Selection { revision, time_ms }));

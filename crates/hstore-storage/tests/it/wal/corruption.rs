@@ -62,7 +62,8 @@ fn bit_flip_is_rejected_or_drops_only_records_not_proven_durable() {
         let (disk, states) = build_wal(close);
         let segments = files(&disk);
         assert!(segments.len() >= 3, "{segments:?}");
-        let (mut rejected, mut opened) = (0, 0);
+        let mut rejected = 0;
+        let mut opened = 0;
         for (path, len) in segments {
             for offset in 0..len {
                 let bad = disk.copy();
@@ -195,10 +196,13 @@ fn rewrite(disk: &MemoryDisk, state: &State, snapshot: u64) -> bool {
 fn rewrite_keeps_the_vote_and_every_uncovered_entry_or_refuses() {
     let (disk, states) = build_wal(true);
     let state = states.last().unwrap();
-    let (mut rewritten, mut refused) = (0, 0);
+    let mut rewritten = 0;
+    let mut refused = 0;
     for (path, len) in files(&disk) {
         for offset in (0..len).step_by(13) {
-            let (flipped, zeroed, cut) = (disk.copy(), disk.copy(), disk.copy());
+            let flipped = disk.copy();
+            let zeroed = disk.copy();
+            let cut = disk.copy();
             flipped.flip(&path, offset, 1 << (offset % 8));
             let file = zeroed.open(&path, OpenMode::Write).unwrap();
             file.write_at(offset, &[0; 40]).unwrap();

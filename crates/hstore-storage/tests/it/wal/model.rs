@@ -79,7 +79,8 @@ pub(crate) struct State {
 impl State {
     fn describe(&self) -> String {
         let text = |id: Option<LogId>| id.map(|id| format!("{}/{}", id.index, id.term));
-        let (purged, last) = (text(self.purged), text(self.last));
+        let purged = text(self.purged);
+        let last = text(self.last);
         let vote = self.vote.as_ref().map(|vote| String::from_utf8_lossy(vote));
         let entries: Vec<_> = self.entries.values().map(|e| text(Some(e.id))).collect();
         format!("{vote:?} purged {purged:?} last {last:?} entries {entries:?}")

@@ -66,7 +66,8 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) async fn start(world: &World, seed: u64) -> Result<Clients> {
-        let (recorder, nodes) = (&world.recorder, &world.fleet.connections);
+        let recorder = &world.recorder;
+        let nodes = &world.fleet.connections;
         let connect = |(id, node)| pinned(node, ClientId(id), REQUEST_TIMEOUT);
         let mut clients = Clients {
             recorder: recorder.clone(),

@@ -13,7 +13,8 @@ pub(super) const VALUE: &str = "the value of the marker";
 /// Flips one bit of the value in a stopped member's directory. A second call restores it.
 pub(super) fn toggle(data: &Path) -> Result<()> {
     let path = data.join("member/snap/db");
-    let (mut bytes, mut is_changed) = (fs::read(&path)?, false);
+    let mut bytes = fs::read(&path)?;
+    let mut is_changed = false;
     // Free pages hold further copies.
     for offset in 0..bytes.len() {
         if bytes[offset + 1..].starts_with(&VALUE.as_bytes()[1..]) {

@@ -114,7 +114,8 @@ fn run_rounds(programs: &Programs, options: &Options) -> Result<()> {
             .inspect(|outcome| println!("takeover: {outcome}"))
             .inspect_err(|_| is_aborted.store(true, Ordering::Relaxed))
     });
-    let (mut failed, mut counts) = (Vec::new(), BTreeMap::<_, u32>::new());
+    let mut failed = Vec::new();
+    let mut counts = BTreeMap::<_, u32>::new();
     for outcome in outcomes {
         let round::Outcome { summary, events } = outcome?;
         failed.extend((!summary.passed()).then_some(summary.seed));

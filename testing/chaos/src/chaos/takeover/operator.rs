@@ -250,7 +250,8 @@ impl Operator<'_> {
         let Programs { etcd, hstore } = self.programs;
         let mut aborted = 0;
         for &index in victims {
-            let (stage, mut node) = (self.stage(index), self.fleet.node(index));
+            let stage = self.stage(index);
+            let mut node = self.fleet.node(index);
             self.events.push(Event::Killed(stage));
             if tries_etcd && stage >= Stage::Fenced {
                 check_etcd_refuses(&mut node, etcd).await?;
@@ -330,7 +331,8 @@ impl Operator<'_> {
     }
 
     fn check_stage(&self, index: usize, expected: Stage) -> Result<()> {
-        let (stage, name) = (self.stage(index), self.fleet.node(index).name());
+        let stage = self.stage(index);
+        let name = self.fleet.node(index).name();
         ensure!(
             stage == expected,
             "{name} is {stage:?} instead of {expected:?}"

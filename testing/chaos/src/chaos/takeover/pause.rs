@@ -52,7 +52,8 @@ pub(super) async fn run(programs: &Programs, options: &Options) -> Result<()> {
             let [first, second, third] = measure(&fleet, program, position).await?;
             let memory = peak_megabytes(&fleet)?;
             check_count(&fleet, keys).await?;
-            let (leader, max) = (position + 1, first.max(second).max(third));
+            let leader = position + 1;
+            let max = first.max(second).max(third);
             println!(
                 "| {name} | member {leader} | {first} | {second} | {third} | {max} | {memory} | \
                  {estimate} |"
@@ -112,7 +113,8 @@ async fn measure(fleet: &Fleet, program: &Path, position: usize) -> Result<[u128
         if turn == 1 {
             sleep(FORWARDING_TIME).await;
         }
-        let (index, start) = ((first + turn) % MEMBERS, Instant::now());
+        let index = (first + turn) % MEMBERS;
+        let start = Instant::now();
         fleet.node(index).stop_within(DEADLINE).await?;
         member::start(&mut fleet.node(index), program)?;
         let is_ready = async || is_healthy(fleet.endpoints[index]).await;

@@ -159,8 +159,10 @@ impl Plan {
 }
 
 fn steps(rng: &mut StdRng, members: usize, kills_at_fence: bool) -> Vec<Step> {
-    let (majority, mut may_revert) = (members / 2 + 1, true);
-    let (mut steps, mut replaced) = (Vec::new(), 0);
+    let majority = members / 2 + 1;
+    let mut may_revert = true;
+    let mut steps = Vec::new();
+    let mut replaced = 0;
     while replaced < members {
         let may_lag = replaced + 2 == majority && members - replaced > majority;
         let action = if may_revert && (1..majority).contains(&replaced) && rng.random_bool(0.35) {
@@ -189,14 +191,16 @@ fn steps(rng: &mut StdRng, members: usize, kills_at_fence: bool) -> Vec<Step> {
 }
 
 fn steps_with_faulty_member(rng: &mut StdRng, members: usize, fault: Fault) -> Vec<Step> {
-    let (majority, is_diverged) = (members / 2 + 1, fault == Fault::Diverged);
+    let majority = members / 2 + 1;
+    let is_diverged = fault == Fault::Diverged;
     let faulty_at = rng.random_range(1..=if is_diverged { members } else { majority });
     let mut healed_at = rng.random_range(majority..=members.min(majority + 1));
     if (members, faulty_at) == (3, 2) {
         // The first member is outdated, so only the faulty one can confirm the third's data.
         healed_at = faulty_at;
     }
-    let (mut plan, mut sound) = (Vec::new(), 0);
+    let mut plan = Vec::new();
+    let mut sound = 0;
     for replaced in 1..=members {
         let action = if replaced == faulty_at {
             Action::ReplaceFaulty

@@ -27,7 +27,8 @@ impl RemovedMember {
     pub(super) async fn take(fleet: &mut Fleet, is_down: bool) -> Result<RemovedMember> {
         let last = fleet.nodes.len() - 1;
         fleet.wait_until_healthy(last + 1).await?;
-        let (node, connection) = (fleet.nodes.remove(last), fleet.connections.remove(last));
+        let node = fleet.nodes.remove(last);
+        let connection = fleet.connections.remove(last);
         fleet.endpoints.truncate(last);
         let header = eventually(DEADLINE, || async {
             let status = connection.etcd_status().await;
@@ -62,12 +63,14 @@ impl RemovedMember {
     /// Checks that hstore exits, names the cause and leaves the directory unchanged.
     pub(super) async fn check_refused(&self) -> Result<()> {
         let mut node = self.node.lock().await;
-        let (has_exited, log) = (node.exits_within(DEADLINE).await, node.log_tail());
+        let has_exited = node.exits_within(DEADLINE).await;
+        let log = node.log_tail();
         ensure!(
             has_exited && log.contains("was removed from"),
             "hstore did not refuse the removed member's directory\n{log}"
         );
-        let (before, after) = (&self.files, modification_times(&node.data())?);
+        let before = &self.files;
+        let after = modification_times(&node.data())?;
         ensure!(
             *before == after,
             "the removed member's files changed\nfrom {before:?}\nto {after:?}"

@@ -40,7 +40,8 @@ pub(super) async fn run(programs: &Programs, seed: u64) -> Result<Outcome> {
         _ => None,
     };
     // The removed member's process must end before the fleet deletes its directory.
-    let (world, removed) = (World::new(fleet), removed);
+    let world = World::new(fleet);
+    let removed = removed;
     let fleet = &world.fleet;
     let mut summary = Summary {
         seed,
@@ -135,7 +136,8 @@ async fn members(fleet: &Fleet) -> Result<Vec<(String, Vec<String>)>> {
 
 /// Ends the load, checks that all members are voters with the same state, and records their log.
 async fn check_cluster(world: &World, mut clients: Clients) -> Result<()> {
-    let (fleet, connector) = (&world.fleet, Connector::new(&world.fleet, false));
+    let fleet = &world.fleet;
+    let connector = Connector::new(&world.fleet, false);
     clients.stop_workers().await?;
     fleet.wait_until_healthy(fleet.nodes.len()).await?;
     clients.end_long_lease(&connector).await?;

@@ -41,7 +41,8 @@ impl Watcher {
             prev_kv: true,
             ..WatchSpec::new(KeyRange::all())
         };
-        let (id, recorder) = (recorder.watch(client, spec), recorder.clone());
+        let id = recorder.watch(client, spec);
+        let recorder = recorder.clone();
         let (last, receiver) = watch::channel(Revision(1));
         (Watcher { id, recorder, last }, receiver)
     }

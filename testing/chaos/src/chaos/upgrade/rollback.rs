@@ -116,7 +116,8 @@ impl Upgrade<'_> {
         let archive = format!("archive --to-revision {revision}");
         for (number, source) in [(8, "saved.snap"), (9, &archive)] {
             let mut node = self.world.fleet.extra_node(number, &config)?;
-            let (name, data) = (node.name(), node.data());
+            let name = node.name();
+            let data = node.data();
             let data = data.strip_prefix(&self.programs.dir)?.display();
             let restore = format!("hstore-server restore {source} --name {name} --data {data}");
             // The archive trails the log.

@@ -158,13 +158,15 @@ impl Holder<'_> {
             laptop,
             user,
         };
-        let (user, world) = (&holder.user, &cluster.world);
+        let user = &holder.user;
+        let world = &cluster.world;
         if cluster.mode.has_own_ca() {
             let ttl = if event == Event::Expired { "2s" } else { "1h" };
             cluster
                 .server(format!("credentials {user} --dir {user} --ttl {ttl}"))
                 .ok();
-            let (host, ca) = (cluster.voter.address(), cluster.ca());
+            let host = cluster.voter.address();
+            let ca = cluster.ca();
             let create = format!("token create -h {host} --ttl {ttl} --output json --cacert");
             let mut create = holder.laptop.command(server_binary(), create);
             create
@@ -181,7 +183,8 @@ impl Holder<'_> {
     }
 
     pub(super) fn cause(&self, event: Event) {
-        let (cluster, user) = (self.cluster, &self.user);
+        let cluster = self.cluster;
+        let user = &self.user;
         let run = |args: String| drop(cluster.cli(args).ok());
         match event {
             Event::Nothing => {}
@@ -237,7 +240,8 @@ impl Holder<'_> {
 
     /// Makes a cluster of a removed member's directory, and takes its administrator's certificate.
     fn take_files_of_removed_member(&self) {
-        let (site, token) = (World::new(), self.join_token["token"].as_str().unwrap());
+        let site = World::new();
+        let token = self.join_token["token"].as_str().unwrap();
         site.file("token", token.as_bytes());
         let mut member = site
             .launch("former", "join --replica --token-file token")
@@ -259,7 +263,8 @@ impl Holder<'_> {
     /// Returns the certificate and the key that go with `credential`. A port with a supplied CA
     /// requires one, so the default is that of a user without rights.
     fn identity(&self, credential: Credential) -> Option<(PathBuf, PathBuf)> {
-        let (world, user) = (&self.cluster.world, &self.user);
+        let world = &self.cluster.world;
+        let user = &self.user;
         if self.cluster.mode.is_supplied() {
             let name = self.certificate_name(credential);
             return Some((
@@ -267,7 +272,8 @@ impl Holder<'_> {
                 world.path(&format!("{name}.key")),
             ));
         }
-        let (dir, admin) = (world.path(user), self.laptop.path("admin.pem"));
+        let dir = world.path(user);
+        let admin = self.laptop.path("admin.pem");
         match credential {
             Credential::Certificate => Some((dir.join("cert.pem"), dir.join("key.pem"))),
             Credential::MemberFiles => Some((admin.clone(), admin)),
@@ -326,10 +332,8 @@ impl Holder<'_> {
 
     pub(super) fn enters(&self, credential: Credential, way: Way) -> bool {
         let cluster = self.cluster;
-        let (client, peer) = (
-            cluster.voter.address(),
-            &cluster.voter.record().peer_address,
-        );
+        let client = cluster.voter.address();
+        let peer = &cluster.voter.record().peer_address;
         if way == Way::Join {
             return self.joins(credential, &client) || self.joins(credential, peer);
         }
@@ -403,7 +407,8 @@ impl Holder<'_> {
 
     /// Returns whether a new node gets the cluster's data through `host`.
     fn joins(&self, credential: Credential, host: &str) -> bool {
-        let (cluster, laptop) = (self.cluster, &self.laptop);
+        let cluster = self.cluster;
+        let laptop = &self.laptop;
         let mut command = laptop.command(server_binary(), "");
         let mut flags = format!("join {host} --replica");
         if cluster.mode.is_supplied() {

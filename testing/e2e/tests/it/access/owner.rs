@@ -47,7 +47,8 @@ fn another_user_reaches_only_the_keys() {
     require!(probe(&format!("setpriv {OTHER_USER} curl --version")));
     let world = World::new();
     let nodes = world.cluster(3, "");
-    let (first, second) = (&nodes[0], nodes[1].record());
+    let first = &nodes[0];
+    let second = nodes[1].record();
     assert!(request(&world, first, "PUT /write/k", "v").contains("revision"));
 
     let backup = world.path("chosen");

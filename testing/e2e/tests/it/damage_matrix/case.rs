@@ -83,7 +83,8 @@ impl Case {
             cluster.scrub();
             cluster.processes[0].kill();
         }
-        let (mut before, started) = (files::with_data(&data), Instant::now());
+        let mut before = files::with_data(&data);
+        let started = Instant::now();
         cluster.restart();
         let Some(restart_time) = supervise(cluster, &model) else {
             assert!(files::holds_data(&path), "metadata must be repaired");
@@ -135,8 +136,10 @@ impl Case {
 /// Restarts the node whenever it exits. Returns the time until it serves every key, or `None` if a
 /// single node refuses to start repeatedly, or keeps failing reads.
 fn supervise(cluster: &mut Cluster, model: &Model) -> Option<Duration> {
-    let (started, is_single) = (Instant::now(), cluster.shape == Shape::One);
-    let (mut exits, mut failing_since) = (0, None);
+    let started = Instant::now();
+    let is_single = cluster.shape == Shape::One;
+    let mut exits = 0;
+    let mut failing_since = None;
     until("the node serves or refuses", || {
         if cluster.processes[0].has_exited() {
             let output = cluster.processes[0].output();
@@ -169,10 +172,8 @@ fn supervise(cluster: &mut Cluster, model: &Model) -> Option<Duration> {
 /// Returns the outcome, and the number of keys that differ afterwards.
 fn recover(cluster: &mut Cluster, model: &Model) -> (Outcome, usize) {
     let command = "recover --data data-a --yes --json";
-    let (mut output, mut outcome) = (
-        cluster.world.run(&mut cluster.server(command)),
-        Outcome::Recovered,
-    );
+    let mut output = cluster.world.run(&mut cluster.server(command));
+    let mut outcome = Outcome::Recovered;
     if output.code != 0 {
         output
             .failed(1, "data_corrupt")
@@ -182,7 +183,8 @@ fn recover(cluster: &mut Cluster, model: &Model) -> (Outcome, usize) {
             .run(cluster.server(command).arg("--discard-damaged"));
         outcome = Outcome::Salvaged;
     }
-    let (named, report) = (output.stderr.clone(), output.json());
+    let named = output.stderr.clone();
+    let report = output.json();
     cluster.restart();
     let actual = until("the recovered node serves", || cluster.kv().scan(b"").ok());
     let differences = model.differences(actual);

@@ -72,7 +72,8 @@ impl Cluster {
     /// A recovery leaves a quarter of the data in segments that the log cannot rebuild. The last
     /// half follows the snapshot.
     fn found(&mut self, megabytes: usize) {
-        let (world, quarter) = (self.world.clone(), megabytes * 1_000_000 / 4);
+        let world = self.world.clone();
+        let quarter = megabytes * 1_000_000 / 4;
         let mut node = world.start("a", "--tls");
         // The client reloads its files, so it needs copies that no case damages. They are copied by
         // name, because the node creates and renames temporary files in the same directory.

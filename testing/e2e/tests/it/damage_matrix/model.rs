@@ -45,7 +45,8 @@ impl Model {
     pub(super) fn differences(&self, mut actual: BTreeMap<Bytes, Bytes>) -> Vec<(&str, i64)> {
         let mut differences = Vec::new();
         for (key, writes) in &self.0 {
-            let (value, (revision, last)) = (actual.remove(key.as_bytes()), writes.last().unwrap());
+            let value = actual.remove(key.as_bytes());
+            let (revision, last) = writes.last().unwrap();
             if value != *last {
                 let was_written = value.is_none() || writes.iter().any(|(_, it)| *it == value);
                 assert!(was_written, "{key} has a value that was never written");
@@ -77,7 +78,8 @@ pub(super) fn is_reported(lost: &Value, revision: i64) -> bool {
         .map(bounds)
         .any(|(first, last)| (first..=last).contains(&revision))
         || list("entries").any(|range| {
-            let ((first, last), after) = (bounds(range), range["after_revision"].as_i64().unwrap());
+            let (first, last) = bounds(range);
+            let after = range["after_revision"].as_i64().unwrap();
             (0..=last - first).contains(&(revision - after - 1))
         })
 }

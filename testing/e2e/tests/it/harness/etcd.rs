@@ -42,7 +42,8 @@ impl Etcd {
     fn launch(world: &World, program: &OsStr, name: &str, scheme: &str, flags: &str) -> Etcd {
         let addresses = world.addresses(name);
         let mut command = world.command(program, format!("{TIMEOUTS} {flags}"));
-        let (data, log) = (world.data(name), world.path(&format!("{name}.log")));
+        let data = world.data(name);
+        let log = world.path(&format!("{name}.log"));
         Etcd {
             _process: launch::start_etcd(&mut command, &data, addresses, scheme, &log).unwrap(),
             address: addresses.client.to_string(),

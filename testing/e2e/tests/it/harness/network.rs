@@ -52,7 +52,8 @@ impl Network {
         let hosts = std::array::from_fn(|index| {
             let name = char::from(b'a' + index as u8).to_string();
             let host = Host::new(&name, Ipv4Addr::new(10, 77, 0, index as u8 + 1));
-            let (pid, ip) = (host.holder.id(), host.ip);
+            let pid = host.holder.id();
+            let ip = host.ip;
             switch.shell(&format!(
                 "ip link add name port-{name} up master br0 type veth peer name eth0 netns {pid}"
             ));

@@ -101,7 +101,8 @@ fn etcd_is_kept_out_and_its_restore_is_adopted() {
 
 #[test]
 fn another_token_joins_only_after_member_add() {
-    let (world, all) = (World::new(), ["a", "b", "c"]);
+    let world = World::new();
+    let all = ["a", "b", "c"];
     let [_a, _b, c] =
         all.map(|name| launch(&world, name, &all, "--initial-cluster-token production"));
     await_voters(&world, &all);

@@ -71,7 +71,8 @@ fn starts(process: &mut Process) -> usize {
 
 /// Runs a row through member a, from a machine without nodes. Returns the output or the error.
 fn run(world: &World, line: &str, id: u64) -> Result<String, String> {
-    let (operator, a) = (World::new(), client(world, "a"));
+    let operator = World::new();
+    let a = client(world, "a");
     let output = match line.split_once(' ').unwrap() {
         ("hstore-server", args) => operator.server(format!("{args} -h {a}")),
         ("hstore-cli", args) => {
@@ -99,7 +100,8 @@ fn id_of_c(world: &World) -> u64 {
 /// Runs the table. Member c uses the directory and ports of `slot`. Without a `process`, its address
 /// leads to one of the `others`.
 fn check(world: &World, slot: &str, mut process: Option<Process>, others: &mut [Process]) {
-    let (id, addresses) = (id_of_c(world), world.addresses(slot));
+    let id = id_of_c(world);
+    let addresses = world.addresses(slot);
     let fill = |text: &str| {
         text.replace("{data}", &format!("data-{slot}"))
             .replace("{client}", &addresses.client.to_string())

@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn every_member_lists_all_urls_as_given() {
-    let (world, all) = (World::new(), ["a", "b"]);
+    let world = World::new();
+    let all = ["a", "b"];
     let urls = [
         "http://localhost:1".to_owned(),
         "https://b.example.test:2".to_owned(),

@@ -7,11 +7,13 @@ use super::*;
 
 /// Returns the command of member `a`, with a fault in the `calls` on one file of its data directory.
 fn with_fault(cluster: &Members, file: &str, calls: &str, fault: &str) -> Command {
-    let (world, path) = (cluster.world, format!("data-a/{file}"));
+    let world = cluster.world;
+    let path = format!("data-a/{file}");
     let flags = format!(
         "-f --seccomp-bpf -o /dev/null -etrace={calls} -einject={calls}:{fault} -P {path} -P"
     );
-    let (mut command, plain) = (world.command("strace", flags), cluster.command("a"));
+    let mut command = world.command("strace", flags);
+    let plain = cluster.command("a");
     command
         .arg(world.path(&path))
         .arg(plain.get_program())
@@ -85,7 +87,8 @@ fn damage_to_the_converted_copy_of_a_waiting_member_is_harmless() {
         drop(a);
         let mut waiting = cluster.start(first);
         waiting.await_output("by forwarding them");
-        let (dir, converted_at) = (world.data(first).join("segments.tmp"), Instant::now());
+        let dir = world.data(first).join("segments.tmp");
+        let converted_at = Instant::now();
         if deletes {
             fs::remove_dir_all(dir).unwrap();
         } else {

@@ -203,13 +203,12 @@ fn takeover_succeeds_while_forwarded_clients_hold_every_connection() {
     await_published(|name| put(&world, name, "ready"));
     put(&world, "a", "k");
     drop(a);
-    let (mut limited, plain) = (
-        world.command("prlimit", "--nofile=256"),
-        cluster.command("a"),
-    );
+    let mut limited = world.command("prlimit", "--nofile=256");
+    let plain = cluster.command("a");
     let mut a = world.spawn("a", limited.arg(plain.get_program()).args(plain.get_args()));
     a.await_output("by forwarding them");
-    let (address, mut watches) = (client(&world, "a"), Vec::new());
+    let address = client(&world, "a");
+    let mut watches = Vec::new();
     wait_for("the limit is reached", || {
         watches.extend(hstore_harness::flood::watch_until_refused(&address).unwrap());
         a.output().contains("client connections")
@@ -235,7 +234,8 @@ fn forwarding_member_never_lends_its_certificate() {
         ..Members::new(&world)
     };
     let [a, b, _c] = NAMES.map(|name| cluster.start_etcd(&program, name));
-    let (root, alice) = (as_user("root"), as_user("alice"));
+    let root = as_user("root");
+    let alice = as_user("alice");
     await_published(|name| drop(cluster.etcdctl(name, &format!("{root} put ready v"))));
     cluster.etcdctl("a", &format!("{root} put k secret"));
     drop(a);

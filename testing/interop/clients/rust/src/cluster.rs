@@ -11,7 +11,8 @@ pub(crate) async fn members(world: &mut World) -> Result<(), Error> {
     let nodes = world.endpoints.len();
     // This client's member lists are not linearizable. Only the node that handled a change is
     // certain to have applied it.
-    let (client, checks) = (&mut world.other, &mut world.checks);
+    let client = &mut world.other;
+    let checks = &mut world.checks;
     let listed = client.member_list().await?;
     checks.equal("member count", listed.members().len(), nodes);
     let all_complete = listed.members().iter().all(|member| {
@@ -24,7 +25,8 @@ pub(crate) async fn members(world: &mut World) -> Result<(), Error> {
     let learner = MemberAddOptions::new().with_is_learner();
     let added = client.member_add([UNUSED_PEER_URL], Some(learner)).await?;
     let member = added.member().expect("the response includes the member");
-    let (id, urls) = (member.id(), member.peer_urls().to_vec());
+    let id = member.id();
+    let urls = member.peer_urls().to_vec();
     checks.equal(
         "learner is added",
         (member.is_learner(), urls),
@@ -81,7 +83,8 @@ pub(crate) async fn maintenance(world: &mut World) -> Result<(), Error> {
     let World { client, checks, .. } = world;
     checks.equal("hashes match on all nodes", hashes.len(), 1);
     let mut snapshot = client.snapshot().await?;
-    let (mut bytes, mut last) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut last = Vec::new();
     while let Some(chunk) = snapshot.message().await? {
         bytes += chunk.blob().len();
         last = chunk.blob().to_vec();

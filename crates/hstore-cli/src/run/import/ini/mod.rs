@@ -35,7 +35,8 @@ struct Entry {
 pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     let dialect = Dialect::of(sink.args).unwrap_or(&GENERIC);
     sink.format(dialect.label);
-    let (mut lines, mut lists) = (Lines::default(), Lists::default());
+    let mut lines = Lines::default();
+    let mut lists = Lists::default();
     let mut store = |sink: &mut Sink<'_>, section: &str, entry: Option<Entry>| {
         let Some(entry) = entry else { return Ok(()) };
         // OpenSSL closes a quote at the end of the line.
@@ -52,9 +53,11 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
             sink.record(entry.line, record)
         }
     };
-    let (mut section, mut open) = (String::new(), None::<Entry>);
+    let mut section = String::new();
+    let mut open = None::<Entry>;
     while let Some(whole) = lines.next(source, sink)? {
-        let (line, text) = (lines.number, whole.trim());
+        let line = lines.number;
+        let text = whole.trim();
         let indent = whole.len() - whole.trim_start().len();
         let continued = open.as_mut().filter(|entry| entry.is_continued);
         if text.starts_with(['#', ';']) && (continued.is_none() || dialect.id == Systemd) {
@@ -137,7 +140,8 @@ impl Entry {
     }
 
     fn pair(&self, sink: &mut Sink<'_>, dialect: &Dialect, section: &str) -> Record {
-        let (line, text) = (self.line, self.text.trim_end());
+        let line = self.line;
+        let text = self.text.trim_end();
         let (name, rest) = text.split_at(text.find(dialect.separators).unwrap_or(text.len()));
         if rest.starts_with(':') && !rest.starts_with(": ") && rest.contains('=') {
             sink.warn(line, "the name ends at the first `:`, although `=` follows");

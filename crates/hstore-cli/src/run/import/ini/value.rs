@@ -35,7 +35,8 @@ impl Dialect {
             return serde_json::from_str(text).unwrap_or_else(|_| written.to_owned());
         }
         let text = inner.unwrap_or(text);
-        let (mut value, mut quote) = (String::new(), None);
+        let mut value = String::new();
+        let mut quote = None;
         // The length of the value at the last quote.
         let mut quoted_len = 0;
         let mut chars = text.char_indices().peekable();

@@ -21,7 +21,8 @@ impl Comments {
     pub(in crate::run::import) fn blank(&mut self, bytes: &mut [u8], start: usize) {
         use Comments::{Block, BlockStar, Escape, Hash, Line, Outside, Slash, String};
         for index in start..bytes.len() {
-            let (before, is_line_end) = (*self, matches!(bytes[index], b'\n' | b'\r'));
+            let before = *self;
+            let is_line_end = matches!(bytes[index], b'\n' | b'\r');
             *self = match (before, bytes[index]) {
                 (Block | BlockStar, b'*') => BlockStar,
                 (BlockStar, b'/') | (String, b'"') => Outside,
@@ -56,7 +57,8 @@ mod tests {
         let input = b"# a/*\"\n{\"//\\\"/*\": 1, // \"x\r\n/*/ * **/\"b\": 2/**/}";
         let blank = b"# a/*\"\n{\"//\\\"/*\": 1,      \r\n         \"b\": 2    }";
         for split in 0..input.len() {
-            let (mut bytes, mut state) = (input.to_vec(), Comments::default());
+            let mut bytes = input.to_vec();
+            let mut state = Comments::default();
             state.blank(&mut bytes[..split], 0);
             state.blank(&mut bytes, split);
             assert_eq!((&bytes[..], state), (&blank[..], Comments::Outside));

@@ -215,7 +215,8 @@ fn from_fields<'a>(
 
 fn decode(mut field: Field<'_>, dialect: Dialect) -> Result<Bytes, String> {
     if let Some(rival) = field.rival {
-        let (name, rival) = (excerpt(&*field.name), excerpt(&*rival));
+        let name = excerpt(&*field.name);
+        let rival = excerpt(&*rival);
         return Err(format!(
             "the record has both {name} and {rival}; remove one"
         ));

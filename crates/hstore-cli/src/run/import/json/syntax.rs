@@ -55,7 +55,8 @@ pub(super) fn value_length(bytes: &[u8]) -> Option<usize> {
         let is_end = |byte: &u8| byte.is_ascii_whitespace() || b",]}".contains(byte);
         return bytes[1..].iter().position(is_end).map(|index| index + 1);
     }
-    let (mut index, mut depth) = (0, 0_usize);
+    let mut index = 0;
+    let mut depth = 0_usize;
     loop {
         match bytes.get(index)? {
             b'"' => index += string_length(&bytes[index..])? - 1,

@@ -68,7 +68,8 @@ proptest! {
     #[test]
     fn unfinished_output_is_invalid_after_every_write(values in vec((bytes(), 1..900_usize), 1..5)) {
         for format in [Jsonl, Json, Yaml, Csv, Env] {
-            let (mut encoder, mut file) = (Encoder::new(format), Vec::new());
+            let mut encoder = Encoder::new(format);
+            let mut file = Vec::new();
             for (n, (value, times)) in values.iter().enumerate() {
                 let _may_be_refused = encoder.push(format!("k{n}").as_bytes(), &value.repeat(*times));
             }

@@ -142,7 +142,9 @@ impl<'a> Composer<'a> {
     }
 
     fn fields(&mut self, depth: usize) -> Result<Vec<Field>, Stop> {
-        let (mut fields, mut merged, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut fields = Vec::new();
+        let mut merged = Vec::new();
+        let mut names = BTreeSet::new();
         while let Some(entry) = self.entry(depth)? {
             match entry {
                 Entry::Field(field) if names.insert(field.0.clone()) => fields.push(field),

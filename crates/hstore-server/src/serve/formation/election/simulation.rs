@@ -89,7 +89,9 @@ impl World {
 
     /// Lets a host receive one response and take one step.
     fn step(&mut self) {
-        let (this, other, diverged) = (self.pick(), self.pick(), self.diverged);
+        let this = self.pick();
+        let other = self.pick();
+        let diverged = self.diverged;
         if !self.hosts[this].runs_hstore {
             return;
         }
@@ -108,7 +110,8 @@ impl World {
         let vote = self.hosts[this].state.vote.as_ref();
         let has_aborted = !self.hosts[other].runs_hstore
             && vote.is_some_and(|it| it.name == self.hosts[other].state.own.name);
-        let (seed, size) = (self.seed, self.hosts.len());
+        let seed = self.seed;
+        let size = self.hosts.len();
         let Host {
             state: own, log, ..
         } = &mut self.hosts[this];
@@ -139,7 +142,8 @@ impl World {
                     !own.is_takeover() || *log >= self.committed,
                     "seed {seed}: lost entries"
                 );
-                let (id, is_used) = (self.clusters.len() as u64, own.source != Source::Empty);
+                let id = self.clusters.len() as u64;
+                let is_used = own.source != Source::Empty;
                 own.cluster = Some(Cluster {
                     id,
                     etcd_index: *log,
@@ -172,7 +176,8 @@ impl World {
     }
 
     fn monitor(&mut self, this: usize, peers: &[Peer]) {
-        let (seed, size) = (self.seed, self.hosts.len());
+        let seed = self.seed;
+        let size = self.hosts.len();
         let Host { state, barrier, .. } = &mut self.hosts[this];
         let mut cluster = state.cluster.clone().unwrap();
         let founded = &mut self.clusters[cluster.id as usize];
@@ -215,7 +220,8 @@ impl World {
 
     /// Appends an entry on some of the hosts that run etcd.
     fn write_to_etcd(&mut self) {
-        let (majority, next) = (self.majority(), self.committed + 1);
+        let majority = self.majority();
+        let next = self.committed + 1;
         let on_etcd =
             |it: &&mut Host| !it.runs_hstore && it.state.is_takeover() && self.rng.random_bool(0.8);
         let reached: Vec<_> = self.hosts.iter_mut().filter(on_etcd).collect();

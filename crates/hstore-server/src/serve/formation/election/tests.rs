@@ -96,7 +96,9 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         ),
     ];
     for (change, expected) in cases {
-        let (mut own, mut other, mut peers) = (member(0, 3, ETCD), member(1, 3, ETCD), Vec::new());
+        let mut own = member(0, 3, ETCD);
+        let mut other = member(1, 3, ETCD);
+        let mut peers = Vec::new();
         (other.etcd.compared, other.etcd.verdicts) = (Some([0].into()), [(0, true)].into());
         (other.reaches_majority, other.etcd.commit_index) = (true, 1);
         own.etcd.later_entries = 1;
@@ -155,7 +157,8 @@ fn member_waits_beside_a_peer_that_does_not_match() {
         ),
     ];
     for (source, other_source, change, expected) in cases {
-        let (mut own, mut other) = (member(0, 3, source), member(1, 3, other_source));
+        let mut own = member(0, 3, source);
+        let mut other = member(1, 3, other_source);
         (own.token, own.etcd.commit_index) = (Some("a".into()), 5);
         change(&mut other);
         let peers = [peer(other)];
