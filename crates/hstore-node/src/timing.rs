@@ -16,7 +16,7 @@ use crate::config::NodeConfig;
 use crate::sync::Mutex;
 
 /// The longest sync for which the timers allow. A slower disk counts as hung.
-const SYNC_MAX: Duration = Duration::from_secs(5);
+pub(crate) const SYNC_MAX: Duration = Duration::from_secs(5);
 
 /// A sync may wait for one in progress, and either may be slower than the recent ones.
 const SYNC_FACTOR: u32 = 3;

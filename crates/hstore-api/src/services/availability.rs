@@ -38,7 +38,7 @@ pub(crate) async fn health_failure(
         Some(FORMING.to_owned())
     } else if !serializable && refuses_clients(options) {
         Some(NO_REVOCATION_LIST.to_owned())
-    } else if !serializable && let Some(problem) = node.disk_problem() {
+    } else if !serializable && let Some(problem) = node.disk_failure() {
         Some(problem)
     } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())

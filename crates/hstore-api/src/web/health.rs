@@ -30,7 +30,7 @@ pub(super) static FAILURES: Counter = Counter::new();
 pub(super) enum Check {
     /// No data corruption has been detected.
     DataCorruption,
-    /// The node has a healthy disk and can reach a quorum, and a peer can reach the node.
+    /// The node has a working disk and can reach a quorum, and a peer can reach the node.
     LinearizableRead,
     /// Stopping the node would not end the quorum. Readiness does not include this.
     MayStop,
@@ -65,7 +65,7 @@ impl Check {
 
     async fn run(self, node: &Node, options: &ApiConfig) -> Result<(), String> {
         if self == Check::LinearizableRead
-            && let Some(problem) = node.disk_problem()
+            && let Some(problem) = node.disk_failure()
         {
             return Err(problem);
         }

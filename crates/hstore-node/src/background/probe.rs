@@ -6,13 +6,13 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hstore_core::id::NodeId;
+use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::link_check::update_fitness;
 use crate::capacity::Capacity;
 use crate::membership::prober::Prober;
-use crate::peer::Monitor;
-use crate::peer::{CallError, MESH_VOTERS_MAX, Report};
+use crate::peer::{CallError, MESH_VOTERS_MAX, Monitor, Report};
 use crate::raft::Consensus;
 use crate::status::LeaderState;
 
@@ -30,6 +30,7 @@ impl Probes {
         let mut probes = FuturesUnordered::new();
         let mut in_flight = BTreeSet::new();
         let mut unreachable = BTreeSet::new();
+        let mut sync_time = Duration::ZERO;
         let mut due = Instant::now();
         loop {
             let now = Instant::now();
@@ -42,7 +43,7 @@ impl Probes {
                 self.monitor.track(&targets);
                 update_fitness(&self.consensus, &self.monitor);
                 self.consensus
-                    .compare_sync_times(&state.membership, &self.monitor);
+                    .compare_sync_times(&state.membership, &self.monitor, &mut sync_time);
                 unreachable.retain(|peer| targets.contains(peer));
                 for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
                     probes.push(self.probe(peer, now));

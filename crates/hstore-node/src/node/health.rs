@@ -64,6 +64,17 @@ impl Node {
         self.shared.consensus.disk().problem()
     }
 
+    /// Returns the [`Node::disk_problem`], unless a majority's disks are just as slow. Clients then
+    /// gain nothing by moving to another node.
+    pub fn disk_failure(&self) -> Option<String> {
+        self.shared.consensus.disk().failure()
+    }
+
+    /// Returns how long the fastest majority needs for a sync, rounded down to the sampling interval.
+    pub fn majority_sync_time(&self) -> Duration {
+        self.shared.consensus.timing().sync_time().bounded()
+    }
+
     /// Returns the members that fall further behind this leader.
     pub fn slow_links(&self) -> Vec<SlowLink> {
         self.shared.slow_links.lock().clone()

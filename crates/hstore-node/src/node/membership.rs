@@ -207,11 +207,20 @@ impl Node {
     ) -> Result<NodeId, NodeError> {
         self.shared.check_alive()?;
         let before = self.shared.consensus.leader();
+        let term = self.shared.consensus.term();
         let op = LeaderOp::Transfer(to);
         // The caller must get the reason for a wait before it gives up itself.
         let margin = (deadline - Instant::now()).min(Duration::from_secs(1)) / 10;
         let transfer = self.shared.router.run_on_leader(&op, deadline - margin);
-        let reply = self.shared.tasks.seeded("transfer", transfer).await?;
+        let reply = match self.shared.tasks.seeded("transfer", transfer).await {
+            // The election that the transfer has started is still running.
+            Err(NodeError::NoQuorum)
+                if before.is_some() && self.shared.consensus.term() != term =>
+            {
+                return Err(NodeError::Timeout);
+            }
+            reply => reply?,
+        };
         // The leader has given up its term. Another attempt would cost another pause.
         let failed = || {
             let reason = "the member did not take over the leadership; run hstore-cli doctor";

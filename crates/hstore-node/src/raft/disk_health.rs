@@ -43,6 +43,17 @@ pub(super) struct Activity {
     pub(super) pending: u32,
 }
 
+/// How this node's syncs compare with those of the other voters; see `sync_times`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Comparison {
+    /// The samples that a majority may need for a sync.
+    pub(super) allowance: u32,
+    /// Whether every other voter's syncs are about as slow.
+    pub(super) is_like_all: bool,
+    /// Whether those of the fastest majority are.
+    pub(super) is_like_majority: bool,
+}
+
 #[derive(Default)]
 struct Tracker {
     completed: u64,
@@ -92,10 +103,7 @@ struct State {
     problem: Option<String>,
     /// Why it lacks space.
     shortage: Option<String>,
-    /// The samples that a majority of the voters may need for a sync.
-    allowance: u32,
-    /// Whether the other voters' syncs are about as slow as this node's.
-    is_typical: bool,
+    comparison: Comparison,
 }
 
 impl State {
@@ -103,15 +111,19 @@ impl State {
         self.problem.as_ref().or(self.shortage.as_ref())
     }
 
-    /// Returns whether the problem is one that the other voters do not share.
-    fn is_worse_than_others(&self) -> bool {
-        let is_shared = self.is_typical && !self.is_pending_beyond(BLOCKED);
+    /// Returns whether the disk has a problem beyond slowness that it `shares` with others.
+    fn has_own_problem(&self, shares: bool) -> bool {
+        let is_shared = shares && !self.is_pending_beyond(BLOCKED);
         self.shortage.is_some() || self.problem.is_some() && !is_shared
+    }
+
+    fn is_worse_than_others(&self) -> bool {
+        self.has_own_problem(self.comparison.is_like_all)
     }
 
     /// Returns whether an operation has taken `samples` longer than a majority's sync may.
     fn is_pending_beyond(&self, samples: u32) -> bool {
-        self.longest_pending() >= samples + self.allowance
+        self.longest_pending() >= samples + self.comparison.allowance
     }
 
     fn longest_pending(&self) -> u32 {
@@ -153,10 +165,15 @@ impl DiskHealth {
         current.max(recent[0]).max(recent[1]).saturating_sub(1)
     }
 
-    /// Records what is known of the other voters' disks; see `sync_times`.
-    pub(super) fn set_context(&self, allowance: u32, is_typical: bool) {
-        let mut state = self.state.lock();
-        (state.allowance, state.is_typical) = (allowance, is_typical);
+    pub(super) fn compare(&self, comparison: Comparison) {
+        self.state.lock().comparison = comparison;
+    }
+
+    /// Returns the problem, unless the node still serves as fast as its cluster can.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let state = self.state.lock();
+        let is_failing = state.has_own_problem(state.comparison.is_like_majority);
+        state.any_problem().filter(|_| is_failing).cloned()
     }
 
     /// Returns why the disk is unhealthy, if it is.
@@ -220,12 +237,13 @@ impl DiskHealth {
                 state.calm = Some(0);
             }
             if run >= UNHEALTHY {
-                let verb = if tracker.current >= UNHEALTHY {
-                    "hung"
+                let is_hung = tracker.current >= UNHEALTHY.max(2 * tracker.recent[1]);
+                let (verb, samples) = if is_hung {
+                    ("hung", tracker.current)
                 } else {
-                    "been slow"
+                    ("been slow", run)
                 };
-                let seconds = (interval * (run - 1)).as_secs();
+                let seconds = (interval * (samples - 1)).as_secs();
                 state.problem = Some(format!(
                     "unhealthy disk: {name} have {verb} for {seconds} s"
                 ));

@@ -34,7 +34,7 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ChangeError {
         let RaftError::APIError(error) = error else {
             return ChangeError::Unknown;
         };
-        tracing::info!("membership change failed: {error}");
+        tracing::debug!("membership change failed: {error}");
         match error {
             ClientWriteError::ForwardToLeader(_) => ChangeError::NotLeader,
             ClientWriteError::PreconditionFailed(_)

@@ -10,8 +10,9 @@ use hstore_core::id::NodeId;
 use hstore_core::membership::Membership;
 
 use super::consensus::Consensus;
+use super::disk_health::Comparison;
 use crate::peer::{Monitor, SyncReport};
-use crate::timing::SyncTime;
+use crate::timing::{SYNC_MAX, SyncTime};
 
 /// Returns the time in which the fastest majority syncs, unless too few voters are in `times`.
 fn majority_time(membership: &Membership, times: &BTreeMap<NodeId, Duration>) -> Option<Duration> {
@@ -42,8 +43,14 @@ impl Consensus {
         self.timing.disk_sample * self.disk.sync_samples()
     }
 
-    /// Adapts the timers and the verdict on the disk to the latest probes.
-    pub(crate) fn compare_sync_times(&self, membership: &Membership, monitor: &Monitor) {
+    /// Adapts the timers and the verdict on the disk to the latest probes. `known` keeps the last
+    /// time that a majority has reported, to this node or to a peer.
+    pub(crate) fn compare_sync_times(
+        &self,
+        membership: &Membership,
+        monitor: &Monitor,
+        known: &mut Duration,
+    ) {
         let own = self.own_sync_time();
         let mut reports = monitor.sync_reports();
         reports.retain(|node, _| membership.is_voter(*node));
@@ -51,19 +58,28 @@ impl Consensus {
             .iter()
             .map(|(node, report)| (*node, Duration::from_millis(report.own_ms)))
             .collect();
-        let fastest = times.values().min();
-        let is_typical = !own.is_zero() && fastest.is_some_and(|it| 2 * *it >= own);
+        let fastest = times.values().min().copied();
         times.insert(self.node, own);
-        let majority = majority_time(membership, &times).map(SyncTime::Reported);
-        self.timing.set_sync_time(majority.unwrap_or_else(|| {
-            // A node that probes only its leader takes that one's figure, and keeps it for an election.
-            let relayed_ms = reports.values().filter_map(|it| it.majority_ms).min();
-            let previous = self.timing.sync_time().bounded();
-            SyncTime::Guessed(relayed_ms.map_or(previous, Duration::from_millis))
-        }));
+        let majority = majority_time(membership, &times);
+        // A node that probes only its leader takes that one's figure, and keeps it for an election.
+        let relayed_ms = reports.values().filter_map(|it| it.majority_ms).min();
+        *known = majority
+            .or(relayed_ms.map(Duration::from_millis))
+            .unwrap_or(*known);
+        self.timing.set_sync_time(match majority {
+            Some(time) => SyncTime::Reported(time),
+            // The disks may have slowed down since then, and this node's is the only sample.
+            None if !self.is_leader() && !self.has_leader_contact() => {
+                SyncTime::Guessed(own.max(*known))
+            }
+            None => SyncTime::Guessed(*known),
+        });
         let allowance = self.timing.with_sync(Duration::ZERO);
-        let samples = allowance.div_duration_f32(self.timing.disk_sample) as u32;
-        self.disk.set_context(samples, is_typical);
+        self.disk.compare(Comparison {
+            allowance: allowance.div_duration_f32(self.timing.disk_sample) as u32,
+            is_like_all: !own.is_zero() && fastest.is_some_and(|it| 2 * it >= own),
+            is_like_majority: !own.is_zero() && own <= SYNC_MAX.min(2 * *known),
+        });
     }
 }
 

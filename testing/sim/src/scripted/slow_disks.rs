@@ -3,6 +3,7 @@
 //! A write must succeed within a number of syncs, and the leader must then stay. Once the disks
 //! have recovered, a failover must be as fast as before.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -72,8 +73,13 @@ impl Incident {
         }
     }
 
+    /// Returns whether the voters are too many to probe each other.
+    fn backs_off(self) -> bool {
+        self.voters > 9
+    }
+
     fn failover_time(self) -> Duration {
-        let syncs = if self.voters > 9 {
+        let syncs = if self.backs_off() {
             BACKOFF_SYNCS
         } else {
             FAILOVER_SYNCS
@@ -117,8 +123,8 @@ async fn observe(script: &mut Script<'_>, incident: Incident) -> Checked {
         tokio::spawn(async move { write_by(&node, "k", "v", soon()).await });
         sleep(incident.sync_max * script.rng.random_range(0..100) / 100).await;
     }
-    let deadline = Instant::now() + incident.failover_time();
-    change_leader(script, incident, leader).await;
+    let started_at = change_leader(script, incident, leader).await;
+    let deadline = started_at + incident.failover_time();
     write(script, client, deadline).await?;
     keep_writing(script, incident).await?;
 
@@ -140,6 +146,7 @@ async fn observe(script: &mut Script<'_>, incident: Incident) -> Checked {
 /// Writes for a while. Leadership may move once, and only to a healthy disk.
 async fn keep_writing(script: &mut Script<'_>, incident: Incident) -> Checked {
     let term = script.newest_term();
+    let mut serving_terms = BTreeSet::from([term]);
     let limit = match incident.spared {
         Some(_) => incident.failover_time(),
         None => WRITE_SYNCS * incident.sync_max,
@@ -153,18 +160,32 @@ async fn keep_writing(script: &mut Script<'_>, incident: Incident) -> Checked {
             incident.failover_time()
         };
         write(script, host, Instant::now() + limit).await?;
+        serving_terms.insert(script.newest_term());
     }
-    let elections = script.newest_term() - term;
+    // A timer that backs off needs failed elections to grow.
+    let elections = if incident.backs_off() {
+        serving_terms.len() as u64 - 1
+    } else {
+        script.newest_term() - term
+    };
     ensure(elections <= u64::from(incident.spared.is_some()), || {
         format!("leader_stability: there were {elections} elections")
     })
 }
 
-async fn change_leader(script: &Script<'_>, incident: Incident, leader: usize) {
+/// Returns the time from which the failover counts.
+async fn change_leader(script: &Script<'_>, incident: Incident, leader: usize) -> Instant {
     let world = script.world;
+    let started_at = Instant::now();
     match incident.change {
-        // The next write shows whether it did harm.
-        Change::Transfer => drop(script.node(leader).transfer_leader(None, soon()).await),
+        Change::Transfer => {
+            let term = script.newest_term();
+            let _may_be_refused = script.node(leader).transfer_leader(None, soon()).await;
+            // A leader that finds no successor with a healthy disk stays.
+            if script.newest_term() == term {
+                return Instant::now();
+            }
+        }
         Change::Stop => {
             let deadline = Instant::now() + 5 * incident.sync_max;
             script.node(leader).stop(deadline).await;
@@ -191,6 +212,7 @@ async fn change_leader(script: &Script<'_>, incident: Incident, leader: usize) {
             }
         }
     }
+    started_at
 }
 
 /// Writes a new key, and repeats that while its outcome is unknown.
