@@ -52,6 +52,8 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(100);
 const RENEWALS_MAX: u32 = 3;
 /// Maximum reauthentications per call, in case a node rejects every token.
 const REAUTHS_MAX: u32 = 2;
+/// A write that takes this long, or whose two syncs do, is too slow to be given up early.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
 /// Timeout of background member discovery.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -76,6 +78,8 @@ pub(crate) struct Shared {
     rng: Mutex<StdRng>,
     discovery: AtomicU8,
     has_succeeded: AtomicBool,
+    /// Whether writes are slow on every node, so that an attempt reserves no time for the others.
+    has_slow_writes: AtomicBool,
     /// The cluster ID, once known. It is sent with requests so that other clusters reject them.
     cluster: OnceLock<MetadataValue<Ascii>>,
 }
@@ -126,6 +130,7 @@ impl Shared {
             rng: Mutex::new(rng),
             discovery: AtomicU8::new(DISCOVERY_DEFERRED),
             has_succeeded: AtomicBool::new(false),
+            has_slow_writes: AtomicBool::new(false),
             cluster: OnceLock::new(),
         }
     }
@@ -247,7 +252,9 @@ impl Shared {
                 Err(failure) => failure,
                 Ok(token) => {
                     // Authentication used part of the budget.
-                    let budget = retry.attempt_budget(has_fallback)?;
+                    let is_slow =
+                        kind == Kind::Write && self.has_slow_writes.load(Ordering::Relaxed);
+                    let budget = retry.attempt_budget(has_fallback && !is_slow)?;
                     let mut message = Request::new(());
                     message.set_timeout(budget);
                     if let Some(token) = token {
@@ -263,6 +270,9 @@ impl Shared {
                     }
                     match timeout(budget + DEADLINE_GRACE, attempt(channel, message)).await {
                         Ok(Ok(response)) => {
+                            if is_slow && retry.started_at.elapsed() < SLOW_WRITE {
+                                self.has_slow_writes.store(false, Ordering::Relaxed);
+                            }
                             self.on_success(&address);
                             return Ok((response, address));
                         }
@@ -306,6 +316,14 @@ impl Shared {
                     id = self.allocate_id(kind, call_options, retry.deadline).await?;
                 }
                 continue;
+            }
+            if kind == Kind::Write
+                && failure.from_node
+                && failure.may_be_applied
+                && retry.may_be_applied
+            {
+                // After an earlier attempt, a second node has not committed the write in time.
+                self.has_slow_writes.store(true, Ordering::Relaxed);
             }
             retry.may_be_applied |= failure.may_be_applied;
             if !failure.is_retryable()
@@ -380,6 +398,8 @@ impl Shared {
             .call(Kind::Read, call_options, NodeStatusRequest {}, send)
             .await?;
         let log = status.log.ok_or(Error::malformed("missing log status"))?;
+        let is_slow = Duration::from_millis(log.majority_sync_ms) >= SLOW_WRITE / 2;
+        self.has_slow_writes.store(is_slow, Ordering::Relaxed);
         Ok(LogIndex(log.applied_index))
     }
 

@@ -48,7 +48,8 @@ implement!(
             let status = self.node.status();
             let resident_bytes = Stat::read().map_or(0, |stat| stat.resident_bytes());
             let data_dir = self.data_dir.clone();
-            let mut response = render::node_status(status, data_dir, resident_bytes);
+            let sync_time = self.node.majority_sync_time();
+            let mut response = render::node_status(status, data_dir, resident_bytes, sync_time);
             response.problems.extend(self.node.disk_problem());
             for link in self.node.slow_links() {
                 response.problems.push(hstore_doctor::slow_link_problem(

@@ -7,6 +7,7 @@ use hstore_node::{Header, MemberReport, MemberStatus, NodeStatus, Role};
 use hstore_proto::etcdserverpb::ResponseHeader;
 use hstore_proto::hstore::v1;
 use hstore_proto::status;
+use std::time::Duration;
 
 use crate::stats;
 
@@ -152,6 +153,7 @@ pub(crate) fn node_status(
     status: NodeStatus,
     data_dir: String,
     resident_bytes: u64,
+    majority_sync: Duration,
 ) -> v1::NodeStatusResponse {
     let store = status.store;
     let problems = stats::problems(&status);
@@ -172,6 +174,7 @@ pub(crate) fn node_status(
             purged_index: index_or_zero(status.purged),
             disk_bytes: status.log_bytes,
             proposals_waiting: status.proposals_waiting as u64,
+            majority_sync_ms: majority_sync.as_millis() as u64,
         }),
         store: Some(v1::StoreStatus {
             revision: store.revision.0,

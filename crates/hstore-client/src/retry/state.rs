@@ -42,7 +42,7 @@ pub(crate) struct CallOptions {
 /// The progress of one call across its attempts.
 pub(super) struct RetryState {
     kind: Kind,
-    started_at: Instant,
+    pub(super) started_at: Instant,
     pub(super) deadline: Instant,
     /// The deadline that applies as long as no node has been reached.
     unreachable_at: Instant,

@@ -6153,6 +6153,8 @@ pub struct LogStatus {
     pub disk_bytes: u64,
     #[prost(uint64, tag = "7")]
     pub proposals_waiting: u64,
+    #[prost(uint64, tag = "8")]
+    pub majority_sync_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreStatus {

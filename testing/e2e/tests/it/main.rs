@@ -104,6 +104,7 @@ mod self_repair;
 mod settings;
 mod shell;
 mod sites;
+mod slow_disks;
 mod stamps;
 mod standby;
 mod stop;
