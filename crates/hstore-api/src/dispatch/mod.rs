@@ -75,7 +75,7 @@ struct Shared {
     pools: Pools,
     services: Services,
     kv: KvService,
-    idle_tokens: Option<IdleTokens>,
+    idle_tokens: Option<Arc<IdleTokens>>,
     setting_descriptions: Vec<(&'static str, &'static str)>,
     message_bytes_max: usize,
     /// The body size limit for methods with one request. A stream buffers few at a time.
@@ -109,14 +109,18 @@ impl Dispatcher {
             ),
         };
         connection.account.trust();
+        let idle_tokens = options
+            .token_idle_timeout
+            .map(IdleTokens::new)
+            .map(Arc::new);
         Dispatcher {
             connection: Arc::new(connection),
             purpose: Purpose::Http,
             shared: Arc::new(Shared {
                 setting_descriptions: settings.descriptions.clone(),
-                idle_tokens: options.token_idle_timeout.map(IdleTokens::new),
+                idle_tokens: idle_tokens.clone(),
                 kv: KvService { node, limits },
-                services: Services::new(context, &options, stats_history, audit_log),
+                services: Services::new(context, &options, stats_history, audit_log, idle_tokens),
                 options,
                 pools,
                 message_bytes_max,

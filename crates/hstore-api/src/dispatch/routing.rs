@@ -40,6 +40,7 @@ use crate::options::ApiConfig;
 use crate::pipeline::admit::budget::{MESSAGE_OVERHEAD_BYTES, MessageBody};
 use crate::pipeline::audit::AuditLog;
 use crate::pipeline::call::ServiceFuture;
+use crate::pipeline::identify::idle::IdleTokens;
 use crate::services::auth::AuthService;
 use crate::services::backup::BackupService;
 use crate::services::cluster::ClusterService;
@@ -99,6 +100,7 @@ impl Services {
         options: &ApiConfig,
         stats_history: Arc<StatsHistory>,
         audit_log: Arc<AuditLog>,
+        idle_tokens: Option<Arc<IdleTokens>>,
     ) -> Services {
         let node = || context.node.clone();
         let limits = context.limits;
@@ -128,7 +130,10 @@ impl Services {
             node: node(),
             limits,
         });
-        let lease = EtcdLeaseServer::new(LeaseService { node: node() });
+        let lease = EtcdLeaseServer::new(LeaseService {
+            node: node(),
+            idle_tokens,
+        });
         let cluster = ClusterServer::new(ClusterService {
             node: node(),
             security: options.security.clone(),

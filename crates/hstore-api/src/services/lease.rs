@@ -17,6 +17,7 @@ use hstore_proto::etcdserverpb::{
 use hstore_proto::status;
 use rand::RngExt as _;
 use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,6 +29,7 @@ use crate::pipeline::admit::response::permit;
 use crate::pipeline::call::{
     CallContext, Credentials, RpcResult, connection, leader_lost, until_error,
 };
+use crate::pipeline::identify::idle::IdleTokens;
 use crate::pipeline::meter::Meter;
 use crate::pipeline::meter::call::CallUsage;
 use crate::pipeline::write::{proposal_failed, propose};
@@ -41,6 +43,7 @@ const TTL_NOT_FOUND: i64 = -1;
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseService {
     pub(crate) node: Node,
+    pub(crate) idle_tokens: Option<Arc<IdleTokens>>,
 }
 
 implement!(
@@ -107,6 +110,7 @@ implement!(
             let Credentials { caller, headers } = Credentials::new(&request)?;
             let node = self.node.clone();
             let budget = connection(&request)?.account.budget(Purpose::Call).clone();
+            let idle_tokens = self.idle_tokens.clone();
             let requests = request.into_inner();
             // Responses are sent in request order.
             let responses = requests
@@ -114,6 +118,10 @@ implement!(
                     let node = node.clone();
                     // The token may expire or be revoked while the stream is open.
                     let call = CallContext::parse(&caller, &headers, &node, TIMEOUT_DEFAULT);
+                    if let (Some(idle), Ok(_)) = (&idle_tokens, &call) {
+                        // As in etcd, a renewal counts as use. The stream outlasts an idle token.
+                        let _is_idle = idle.check(&node.auth(), &headers);
+                    }
                     let charge = Charge::new(&budget, FAST_CALL_BYTES);
                     async move {
                         let _charge = charge?;

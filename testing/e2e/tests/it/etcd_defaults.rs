@@ -4,12 +4,14 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use hstore_proto::etcdserverpb::LeaseKeepAliveRequest;
+use hstore_proto::etcdserverpb::lease_client::LeaseClient;
 use serde_json::Value;
 
 use crate::etcd_mode::{client, etcd, launch_member_with};
 use crate::harness::{
-    ETCD, Process, World, authenticate, http_with, manual_page, probe, require, server_binary,
-    until, wait_for,
+    ETCD, Process, World, authenticate, http_with, manual_page, probe, require, runtime,
+    server_binary, until, wait_for,
 };
 
 /// The flags whose default is a name or an address, which a test cannot use.
@@ -242,4 +244,34 @@ fn token_in_use_on_one_node_is_not_idle_for_forwarded_requests() {
     });
     assert_eq!(status(0, &logs), 200);
     assert_eq!(status(1, "GET /cluster/whoami"), 401);
+}
+
+#[test]
+fn renewals_on_an_open_stream_keep_a_token_in_use() {
+    let world = World::new();
+    let node = world.start("n1", "--auth-token-idle-timeout 3s");
+    let address = node.address();
+    node.enable_auth();
+    let token = authenticate(&address, "root", "root").unwrap();
+    let issued_at = Instant::now();
+    runtime().block_on(async {
+        let renewals = futures::stream::unfold((), move |()| async move {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            (issued_at.elapsed().as_secs() < 5).then_some((LeaseKeepAliveRequest { id: 1 }, ()))
+        });
+        let mut request = tonic::Request::new(renewals);
+        request
+            .metadata_mut()
+            .insert("token", token.parse().unwrap());
+        let mut client = LeaseClient::connect(format!("http://{address}"))
+            .await
+            .unwrap();
+        let mut responses = client.lease_keep_alive(request).await.unwrap().into_inner();
+        while responses.message().await.unwrap().is_some() {}
+    });
+    let header = format!("authorization: Bearer {token}");
+    assert_eq!(
+        http_with(&address, "GET /cluster/whoami", &[&header], "").0,
+        200
+    );
 }
