@@ -94,7 +94,11 @@ implement!(
                 "join token"
             };
             let remote = remote.map(tracing::field::display);
-            tracing::info!(remote, credential, "sent the CA key to a joining node");
+            tracing::info!(
+                remote,
+                credential,
+                "sent the CA key to a joining node or to `enroll`"
+            );
             let mut response = Response::new(EnrollResponse {
                 trust: document.bytes,
                 version: document.version,

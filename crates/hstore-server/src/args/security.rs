@@ -63,7 +63,7 @@ pub(crate) struct Enroll {
     /// Address of a member that has the secret.
     #[arg(value_name = "HOST")]
     pub(crate) member: String,
-    /// File with the pre-shared secret [env: HSTORE_SECRET].
+    /// File with the pre-shared secret [env: HSTORE_SECRET_FILE, or HSTORE_SECRET with the secret].
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// Directory to write ca.pem and admin.pem to; must be new or empty.

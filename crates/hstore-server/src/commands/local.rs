@@ -22,8 +22,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 use super::{batch, list, stop};
 use crate::args::{List, Local, Output};
 use crate::ports;
-use crate::reach::discover;
-use crate::reach::registry;
+use crate::reach::{discover, registry};
 use crate::serve::{self, Progress};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -174,7 +173,8 @@ impl LocalCluster {
         let name = data_dir::first_free(|name| self.nodes.contains(&self.dir.join(name)));
         let data = self.dir.join(&name);
         let mut arguments: Vec<OsString> = if self.nodes.is_empty() {
-            vec!["start".into()]
+            // The user's seeds belong to another cluster.
+            vec!["start".into(), "--seeds=".into()]
         } else {
             vec!["join".into(), self.join_host().await?.into()]
         };

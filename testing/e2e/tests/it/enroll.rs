@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::harness::{World, assert_contains, cli_binary, files_under};
+use crate::harness::{World, assert_contains, cli_binary, files_under, server_binary};
 
 const SECRET: &[u8] = b"0123456789abcdef0123456789abcdef\n";
 
@@ -18,6 +18,8 @@ fn secret_yields_an_administrator_certificate_without_the_ca_key() {
     assert_contains(&world.server(enroll.clone()).ok(), "--cert job/admin.pem");
     assert_eq!(node.cli("auth status").ok(), before);
     world.server(enroll).failed(4, "conflict");
+    let mut command = world.command(server_binary(), format!("enroll {host} --dir other"));
+    world.run(command.env("HSTORE_SECRET_FILE", "secret")).ok();
 
     let files = files_under(&world.path("job"));
     assert_eq!(

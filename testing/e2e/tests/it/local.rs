@@ -7,7 +7,9 @@ use std::process::Command;
 use hstore_client::local::{Details, Registry};
 use rustix::process::{Pid, kill_process};
 
-use crate::harness::{CommandOutput, Signal, World, assert_contains, server_binary};
+use crate::harness::{
+    CommandOutput, Signal, World, assert_contains, closed_address, server_binary,
+};
 use crate::lifecycle::DetachedGuard;
 
 /// Returns a `local` command whose nodes choose free ports.
@@ -157,4 +159,17 @@ fn damaged_node_is_reported_and_never_replaced_by_a_new_cluster() {
     assert_ne!(output.code, 0, "{output:?}");
     output.stderr_has("local/n1");
     assert!(!world.path("hstore-data/local/n2").exists());
+}
+
+#[test]
+fn seeds_in_the_environment_do_not_make_it_wait() {
+    let world = World::new();
+    let mut command = local(&world, "--nodes 1");
+    command.env("HSTORE_SEEDS", closed_address());
+    assert_contains(
+        &world
+            .run_with_input(&mut command, "set k stored\nget k\n")
+            .ok(),
+        "stored",
+    );
 }

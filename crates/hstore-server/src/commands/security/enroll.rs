@@ -16,6 +16,7 @@ use super::credentials::{prepare_dir, quote, write_new};
 use super::relative_time;
 use crate::args::Output;
 use crate::args::security::Enroll;
+use crate::reach::admin_credentials::env_var;
 use crate::serve::NodeCredentials;
 use crate::serve::security::{read_secret, security_error, trust_error};
 
@@ -23,7 +24,11 @@ use crate::serve::security::{read_secret, security_error, trust_error};
 const LIFETIME: Duration = Duration::from_hours(1);
 
 pub(crate) async fn run(args: &Enroll, output: Output) -> Result<Exit, CommandError> {
-    let Some(secret) = read_secret(args.secret_file.as_deref(), "HSTORE_SECRET")? else {
+    let file = args
+        .secret_file
+        .clone()
+        .or_else(|| env_var("HSTORE_SECRET_FILE").map(Into::into));
+    let Some(secret) = read_secret(file.as_deref(), "HSTORE_SECRET")? else {
         let error = command_error!(InvalidArgument, "the pre-shared secret is missing");
         return Err(error.hint("pass --secret-file FILE or set HSTORE_SECRET"));
     };
