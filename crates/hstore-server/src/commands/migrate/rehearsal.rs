@@ -1,6 +1,7 @@
 //! Converts a snapshot of the running etcd in a temporary directory, and compares the result.
 
 use std::fs;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ const PAUSE_BASE: Duration = Duration::from_millis(1500);
 /// The rest of the pause, divided by the time that the rehearsal takes to convert and load the
 /// data. A takeover also reads the WAL and compares the data, and a second member loads it.
 const PAUSE_FACTOR: f64 = 1.5;
+/// The syncs in a row that the members need beyond those of the rehearsal.
+const PAUSE_SYNCS: u32 = 100;
 
 const DIR_HINT: &str = "choose another directory with --temp-dir";
 
@@ -85,7 +88,9 @@ pub(super) async fn run(
         );
     }
     let time = conversion_time + compared.start_time;
-    report.expected_pause_ms = Some((PAUSE_BASE + time.mul_f64(PAUSE_FACTOR)).as_millis() as u64);
+    let syncs = PAUSE_SYNCS * sync_time(dir.path()).io_context(parent.display())?;
+    let pause = PAUSE_BASE + time.mul_f64(PAUSE_FACTOR) + syncs;
+    report.expected_pause_ms = Some(pause.as_millis() as u64);
     report.rehearsal = json!({
         "revision": revision.0,
         "keys": compared.keys,
@@ -97,6 +102,17 @@ pub(super) async fn run(
         "duration_ms": time.as_millis() as u64,
     });
     Ok(())
+}
+
+/// Returns the shortest of three syncs of a small file in `dir`.
+fn sync_time(dir: &Path) -> io::Result<Duration> {
+    let mut file = fs::File::create(dir.join("sync"))?;
+    (0..3).try_fold(Duration::MAX, |shortest, _| {
+        file.write_all(b"\n")?;
+        let started_at = Instant::now();
+        file.sync_data()?;
+        Ok(shortest.min(started_at.elapsed()))
+    })
 }
 
 /// The disk may be etcd's, so the rehearsal leaves at least half of its free space.
