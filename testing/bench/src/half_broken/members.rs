@@ -22,7 +22,8 @@ use tempfile::TempDir;
 
 use super::network::{HOSTS, Network, client_ip, host_name};
 
-const START_TIMEOUT: Duration = Duration::from_mins(1);
+/// On slow disks, a cluster takes a minute to form.
+const START_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) struct Members {
     processes: [Option<Process>; HOSTS],
