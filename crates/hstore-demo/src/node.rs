@@ -2,7 +2,6 @@
 //! greeting to the proxy and its control socket.
 
 use std::io;
-use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::Arc;

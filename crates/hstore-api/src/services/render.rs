@@ -119,7 +119,7 @@ fn member_status(row: MemberStatus, committed: u64, with_stats: bool) -> v1::Mem
         Some(report) => {
             let stats = with_stats.then(|| stats::decode(&report.note)).flatten();
             v1::MemberStatus {
-                stats: stats,
+                stats,
                 ..with_report(base, report, committed)
             }
         }
@@ -195,7 +195,7 @@ pub(crate) fn node_status(
             pid: std::process::id(),
             uptime_ms: status.uptime.as_millis() as u64,
             resident_bytes,
-            data_dir: data_dir,
+            data_dir,
         }),
         stats: None,
     }

@@ -1,7 +1,6 @@
 //! Arguments of `demo` and its child processes.
 
 use std::io::IsTerminal as _;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;

@@ -9,4 +9,4 @@ mod lan;
 mod tests;
 
 pub(crate) use dns::{Candidate, ResolveError, resolve, service_hosts};
-pub(crate) use lan::{AdvertiseError, Advertisement, LanNode, browse};
+pub(crate) use lan::{Advertisement, LanNode, browse};

@@ -159,8 +159,8 @@ impl AuthRun {
                 let token = Token {
                     user: Arc::clone(&user),
                     password: password.clone(),
-                    invoked: invoked,
-                    returned: returned,
+                    invoked,
+                    returned,
                 };
                 self.tokens[client] = Some((token, self.users.status().1));
             }
@@ -193,8 +193,8 @@ impl AuthRun {
         self.history.requests.push(Request {
             token: sent_token,
             request: action,
-            invoked: invoked,
-            returned: returned,
+            invoked,
+            returned,
             learned: outcome,
         });
     }
@@ -365,8 +365,8 @@ impl Injector<'_> {
     fn change(&mut self, command: AuthCommand, result: AuthResult) {
         let (invoked, returned) = self.next_interval();
         self.history.changes.push(Change {
-            invoked: invoked,
-            returned: returned,
+            invoked,
+            returned,
             command,
             learned: Some(result),
         });
@@ -377,8 +377,8 @@ impl Injector<'_> {
         self.history.requests.push(Request {
             token: token.cloned(),
             request: action,
-            invoked: invoked,
-            returned: returned,
+            invoked,
+            returned,
             learned: Some(result),
         });
     }

@@ -307,7 +307,7 @@ pub(super) fn watch_all(log: &EventLog) -> Watch {
             invoked: opened_at,
             start: Revision::EMPTY.next(),
             ended: None,
-            messages: messages,
+            messages,
         }],
     }
 }

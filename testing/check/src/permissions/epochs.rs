@@ -190,8 +190,8 @@ fn expire_pending(
 
 fn report_wrong_change(change: &Change, violations: &mut Violations) {
     let Change {
-        invoked: invoked,
-        returned: returned,
+        invoked,
+        returned,
         command,
         learned: outcome,
     } = change;

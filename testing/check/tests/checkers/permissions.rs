@@ -94,8 +94,8 @@ fn append_change(history: &mut AuthHistory, command: AuthCommand, outcome: AuthO
     let times = |from| (Moment(from), Moment(from + 1));
     let (invoked, returned) = times(invoked);
     history.changes.push(Change {
-        invoked: invoked,
-        returned: returned,
+        invoked,
+        returned,
         command,
         learned: outcome,
     });
@@ -140,9 +140,7 @@ fn unknown_change_may_apply_after_rejection_it_would_have_prevented() {
 #[test]
 fn request_concurrent_with_change_may_see_old_state() {
     let mut history = generate::bad_auth(3, 12, PlantedRight::DoneAfterRevoke);
-    let Change {
-        invoked: invoked, ..
-    } = *history.changes.last().unwrap();
+    let Change { invoked, .. } = *history.changes.last().unwrap();
     let last = history.requests.last_mut().unwrap();
     (last.invoked, last.returned) = (invoked, invoked);
     assert!(check(&history).violations.is_empty());
@@ -155,7 +153,7 @@ fn too_many_candidate_states_count_as_undecided() {
     for nth in 0..12 {
         let name = format!("new{nth}").into();
         history.changes.push(Change {
-            invoked: invoked,
+            invoked,
             returned: invoked,
             command: AuthCommand::RoleAdd { name },
             learned: None,

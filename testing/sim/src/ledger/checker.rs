@@ -450,7 +450,7 @@ mod tests {
             keys: KeyRange::all(),
             from: LogIndex(from),
             upto: LogIndex(upto),
-            result: result,
+            result,
         };
         let no_user = Err(ErrorCode::UserEmpty);
         for (access, is_valid) in [

@@ -475,7 +475,7 @@ impl Watcher {
                 keys: watch.options.keys.clone(),
                 from,
                 upto,
-                result: result,
+                result,
             });
         }
     }

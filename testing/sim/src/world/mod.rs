@@ -420,7 +420,7 @@ impl World {
         let stays_learner = is_demoted || self.state().hosts[index].is_replica;
         match last {
             Some(JoinProgress::Voter) => Ok(()),
-            Some(JoinProgress::AwaitingPromotion) if stays_awaiting_promotion => Ok(()),
+            Some(JoinProgress::AwaitingPromotion) if stays_learner => Ok(()),
             _ => Err(NodeError::ShuttingDown),
         }
     }

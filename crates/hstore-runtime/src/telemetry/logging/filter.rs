@@ -68,7 +68,7 @@ fn level(name: &str) -> Option<LevelFilter> {
     }
 }
 
-fn is_target(context: &str) -> bool {
+fn is_target(word: &str) -> bool {
     word.starts_with("hstore") || word.contains("::") || LIBRARIES.contains(&word)
 }
 
