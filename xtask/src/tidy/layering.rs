@@ -241,7 +241,6 @@ mod tests {
             ("hstore-node", "hstore-node"),
             ("hstore-net", "hstore-client"),
             ("hstore-runtime", "hstore-client"),
-            ("hstore-telemetry", "hstore-client"),
             ("hstore-term", "hstore-client"),
             ("hstore-tls", "hstore-client"),
             ("hstore-server", "xtask"),

@@ -172,7 +172,7 @@ fn registry_is_bounded_in_count_and_bytes() {
         for number in 0..count {
             add(&number.to_string(), size).unwrap();
         }
-        assert_eq!(add("more", 1), Err(Refusal::TooManySettings));
+        assert_eq!(add("more", 1), Err(Refusal::FunctionsFull));
         assert_eq!(add("0", MODULE_BYTES_MAX + 1), Err(Refusal::Malformed));
         assert_eq!(add("a/b", 0), Err(Refusal::Malformed));
         assert_eq!(add("0", size), Ok(count as u64 + 1));

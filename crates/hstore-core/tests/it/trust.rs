@@ -33,10 +33,9 @@ impl Store {
 fn document_is_replaced_only_at_the_expected_version() {
     let mut store = Store::default();
     assert_eq!(store.replace_trust(0, "first"), Ok(1));
-    let version = SettingsVersion(1);
     for stale in [0, 2] {
         let refused = store.replace_trust(stale, "other");
-        assert_eq!(refused, Err(Refusal::SettingsChanged { version }));
+        assert_eq!(refused, Err(Refusal::TrustChanged { version: 1 }));
     }
     assert_eq!(store.machine.trust().bytes, "first");
     assert_eq!(store.replace_trust(1, "second"), Ok(2));

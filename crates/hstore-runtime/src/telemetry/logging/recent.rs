@@ -216,6 +216,6 @@ mod tests {
             (line.level, &line.text[..]),
             ("WARN", "it was so count=3 name=\"n1\"")
         );
-        assert!(line.target.starts_with("hstore_telemetry") && line.time_ms > 0);
+        assert!(line.target.starts_with("hstore_runtime") && line.time_ms > 0);
     }
 }
