@@ -128,8 +128,8 @@ mod tests {
 
     #[test]
     fn merge_replaces_entries_and_round_trips() {
-        let first = "vote-not-synced";
-        let second = "change-applied-twice";
+        let first = "change-applied-twice";
+        let second = "vote-not-synced";
         let old = Detection::new(second, 1, "swarm", "election_safety: node 1 leads");
         let new = Detection::new(second, 2, "swarm", "history: wrong_value: operation 7");
         let other = Detection::new(first, 3, "swarm", "availability: 3 of 20");

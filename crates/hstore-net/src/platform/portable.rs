@@ -17,10 +17,12 @@ use super::{Process, SocketOwner, State, Usage};
 /// Unlike Linux's, this clock of macOS keeps running during sleep.
 pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
+/// Returns the name of this host, which is empty if it is unknown.
 pub fn host_name() -> String {
     System::host_name().unwrap_or_default()
 }
 
+/// Returns [`SocketOwner::Unsupported`].
 pub fn socket_owner(
     _local: std::net::SocketAddr,
     _remote: std::net::SocketAddr,
@@ -28,6 +30,7 @@ pub fn socket_owner(
     Ok(SocketOwner::Unsupported)
 }
 
+/// Returns the ID of this installation of the system, which is empty if it has none.
 pub fn machine_id() -> String {
     String::new()
 }
@@ -37,20 +40,24 @@ pub fn boot_id() -> String {
     "any".to_owned()
 }
 
+/// Returns the time of the boot in seconds since the Unix epoch.
 pub fn boot_time() -> Option<u64> {
     System::boot_time().ok()
 }
 
+/// Returns the host's memory in bytes.
 pub fn total_memory(_root: &Path) -> Option<u64> {
     let mut system = System::new().ok()?;
     system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
     Some(system.total_memory()).filter(|bytes| *bytes > 0)
 }
 
+/// Returns the process with this ID, if there is one.
 pub fn process(id: u32) -> Option<Process> {
     inspect(id, ProcessRefreshKind::nothing(), |it| Some(convert(it)))
 }
 
+/// Returns all processes by their IDs, or none if they cannot be listed.
 pub fn processes() -> BTreeMap<u32, Process> {
     let system = load(ProcessesToUpdate::All, ProcessRefreshKind::nothing());
     let all = system.iter().flat_map(System::processes);
@@ -70,12 +77,14 @@ pub fn processes_with(variable: &str) -> BTreeSet<u32> {
     found.map(|process| process.pid().as_u32()).collect()
 }
 
+/// Returns the program that a process runs.
 pub fn executable(id: u32) -> Option<PathBuf> {
     let details = ProcessRefreshKind::nothing().with_exe(UpdateKind::Always);
     // macOS reports the path by which the program was started, which may be a link.
     inspect(id, details, |process| process.exe()?.canonicalize().ok())
 }
 
+/// Returns the current usage of this process.
 pub fn own_usage() -> Option<Usage> {
     let details = ProcessRefreshKind::nothing().with_cpu().with_memory();
     inspect(std::process::id(), details, |process| {
@@ -88,10 +97,12 @@ pub fn own_usage() -> Option<Usage> {
     })
 }
 
+/// Returns the number of open file descriptors.
 pub fn open_files() -> Option<u64> {
     Some(std::fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
+/// Fails, because only Linux has Unix sockets without a file.
 pub fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
     let message = "only Linux has abstract socket names";
     Err(io::Error::new(io::ErrorKind::Unsupported, message))

@@ -203,7 +203,8 @@ fn admin_commands_require_authentication() {
     let mut elsewhere = world.command(server_binary(), again);
     elsewhere.env("HSTORE_RUNTIME_DIR", world.path("elsewhere"));
     let elsewhere = elsewhere.args(["--seeds", &address, "--data", "refused"]);
-    world.run(elsewhere).failed(6, "user_empty");
+    let refused = world.run(elsewhere);
+    refused.failed(6, "auth_failed").stderr_has("--user root");
     // With `--user`, the password comes from a file or the environment, never from an argument.
     world.file("secret", b"toor\n");
     let as_root = "--user root --password-file secret";

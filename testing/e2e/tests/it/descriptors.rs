@@ -179,7 +179,7 @@ fn limit_that_is_too_low_is_refused_at_startup() {
             fs::write(dir.join(number.to_string()), "").unwrap();
         }
     }
-    refuse(256, 331);
+    refuse(256, 330);
 }
 
 #[test]

@@ -1,17 +1,19 @@
-//! With etcd's command line, the defaults of flags and sockets are those of a real etcd.
+//! With etcd's command line, the defaults of flags and sockets are those of a real etcd 3.5.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use hstore_harness::tools;
 use hstore_proto::etcdserverpb::LeaseKeepAliveRequest;
 use hstore_proto::etcdserverpb::lease_client::LeaseClient;
 use serde_json::Value;
 
 use crate::etcd_mode::{client, etcd, launch_member_with};
 use crate::harness::{
-    ETCD, Process, World, authenticate, http_with, manual_page, probe, require, runtime,
-    server_binary, until, wait_for,
+    Process, World, authenticate, http_with, manual_page, probe, require, runtime, server_binary,
+    until, wait_for,
 };
 
 /// The flags whose default is a name or an address, which a test cannot use.
@@ -26,10 +28,9 @@ const IDENTITY: [&str; 7] = [
 ];
 
 /// Returns the flags in `etcd --help` that have a default, with that default.
-fn etcd_defaults(world: &World) -> Vec<(String, String)> {
-    let help = world
-        .run(&mut world.command("sh", &["-c", "etcd --help 2>&1"]))
-        .ok();
+fn etcd_defaults(world: &World, etcd: &Path) -> Vec<(String, String)> {
+    let mut help = world.command("sh", &["-c", r#""$0" --help 2>&1"#]);
+    let help = world.run(help.arg(etcd)).ok();
     let flags = help.lines().filter(|line| line.starts_with("  --"));
     let flags = flags.filter_map(|line| line.trim().split_once(' '));
     flags
@@ -71,9 +72,9 @@ fn has_reason(flag: &str) -> bool {
 
 #[test]
 fn every_default_is_etcds_or_has_a_reason() {
-    require!(probe(ETCD));
+    let real = require!(tools::find("etcd", "etcd"));
     let world = World::with_default_failover();
-    let flags = etcd_defaults(&world);
+    let flags = etcd_defaults(&world, &real);
     assert!(flags.len() > 40, "{flags:?}");
     let (_, omitted) = settings_with(&world, "a", &[]);
     let (log, stated) = settings_with(&world, "b", &flags);
@@ -187,14 +188,14 @@ fn socket_options(server: &Process, address: std::net::SocketAddr) -> anyhow::Re
 #[test]
 #[cfg(target_os = "linux")]
 fn connections_have_the_socket_options_of_etcd() {
-    require!(probe(ETCD));
+    let real = require!(tools::find("etcd", "etcd"));
     let world = World::new();
     let options = |name: &str, is_real: bool| -> anyhow::Result<_> {
         let metrics = world.addresses(&format!("{name}-metrics")).client;
         let flags = format!("--listen-metrics-urls http://{metrics}");
         let mut command = etcd(&world, name, "http", &flags);
         if is_real {
-            let mut real = world.command("etcd", "");
+            let mut real = world.command(&real, "");
             real.args(command.get_args());
             command = real;
         }

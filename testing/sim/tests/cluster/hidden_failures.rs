@@ -71,8 +71,10 @@ fn disk_error_without_injected_fault_is_reported() {
         let operator = Operator::new(world.clone());
         operator.adopt(0);
         tokio::spawn(operator.clone().run());
+        // The fault is meant for the log, so the small files of a first start must be written.
+        sleep(Duration::from_secs(2)).await;
         world.disk(0).fail(Operation::Sync, 1, Fault::Broken);
-        while write(&node, "k", "v").await.is_ok() {}
+        assert!(write(&node, "k", "v").await.is_err());
         let node = until("the node has restarted", || {
             let is_back = world.starts(0) == 2 && world.leader().is_some();
             world.node(0).filter(|_node| is_back)
