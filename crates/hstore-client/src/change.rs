@@ -128,7 +128,7 @@ fn parse_integer(bytes: &[u8]) -> Option<i64> {
     std::str::from_utf8(bytes).ok()?.trim().parse().ok()
 }
 
-/// Names the feature, because an older server reports only an unknown method.
+/// Names the feature, because etcd reports only an unknown method.
 fn explain_unsupported(error: Error) -> Error {
     match error {
         Error::Refused {
@@ -137,7 +137,7 @@ fn explain_unsupported(error: Error) -> Error {
             ..
         } => Error::refused(
             code,
-            format!("change functions need a newer hstore on every node: {message}"),
+            format!("this server has no change functions: {message}"),
         ),
         error => error,
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Every request carries the IDs, and another node refuses it.
-//! - Releases before 0.4.0 ignore the member ID. So the sender first asks the node who it is, on a
+//! - Another program at the address, such as etcd, ignores them. So the sender first asks the node who it is, on a
 //!   channel that cannot reconnect to a different process.
 
 use std::collections::BTreeMap;
@@ -26,9 +26,8 @@ use crate::attempt_error::AttemptError;
 use crate::local::RunningNode;
 use crate::plaintext::PlaintextDial;
 use crate::v1::discovery_client::DiscoveryClient;
-use crate::v1::node_client::NodeClient;
 use crate::v1::standby_client::StandbyClient;
-use crate::v1::{ClusterDescription, GetStandbyRequest, NodeStatusRequest, ProbeRequest};
+use crate::v1::{ClusterDescription, GetStandbyRequest, ProbeRequest};
 use crate::{Connector, Dial, ErrorCode, Race, Wire};
 
 /// After this time, a member is tried only at its main address.
@@ -200,7 +199,7 @@ impl MemberRef {
     }
 }
 
-/// Returns the cluster ID, the node ID and the name of a node of any release.
+/// Returns the cluster ID, the node ID and the name of a node, which may be in standby.
 async fn identify(
     channel: &Channel,
     token: Option<AsciiMetadataValue>,
@@ -232,14 +231,6 @@ async fn identify(
                 view.cluster_id,
                 members.find(|it| it.node_id == view.node_id),
             )
-        }
-        ErrorCode::Unsupported => {
-            let request = request.map(|()| NodeStatusRequest {});
-            let node = NodeClient::new(channel.clone())
-                .status(request)
-                .await?
-                .into_inner();
-            (node.cluster_id, node.member)
         }
         _ => return Err(error),
     };

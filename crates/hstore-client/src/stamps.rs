@@ -1,12 +1,10 @@
 //! Reads when revisions were made, and by whom.
 
 use hstore_core::error::ErrorCode;
-use hstore_core::id::Revision;
 use hstore_proto::hstore::v1::revisions_client::RevisionsClient;
 use hstore_proto::hstore::v1::times_client::TimesClient;
 use hstore_proto::hstore::v1::{
-    FindRevisionRequest, GetStampsRequest, KeyChange, SelectRevisionRequest,
-    SelectRevisionResponse, Stamp,
+    GetStampsRequest, KeyChange, SelectRevisionRequest, SelectRevisionResponse, Stamp,
 };
 
 use crate::client::{Client, rpc};
@@ -37,27 +35,11 @@ impl Client {
         Ok(stamps)
     }
 
-    /// Returns the revision that was current at a time.
-    pub async fn find_revision(&self, request: FindRevisionRequest) -> Result<Revision, Error> {
-        let response = rpc!(self, Kind::Read, RevisionsClient::find_revision(request))?;
-        Ok(Revision(response.revision))
-    }
-
-    /// Like [`Client::find_revision`], with the revision's time unless the node is too old for that.
+    /// Returns the revision that was current at a time, and when it was made.
     pub async fn select_revision(
         &self,
         request: SelectRevisionRequest,
     ) -> Result<SelectRevisionResponse, Error> {
-        match rpc!(self, Kind::Read, TimesClient::select_revision(request)) {
-            Err(error) if error.code() == ErrorCode::Unsupported => {
-                let Revision(revision) =
-                    self.find_revision(request.time.unwrap_or_default()).await?;
-                Ok(SelectRevisionResponse {
-                    revision,
-                    time_ms: 0,
-                })
-            }
-            result => result,
-        }
+        rpc!(self, Kind::Read, TimesClient::select_revision(request))
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! - `host:port` is advertised by the member, which may change it. Each node dials it with the
 //!   scheme of its own peer port.
-//! - A URL was assigned by an operator, and only an operator changes it. It needs
-//!   [`ClusterVersion::MEMBERSHIP`](crate::version::ClusterVersion::MEMBERSHIP).
+//! - A URL was assigned by an operator, and only an operator changes it.
 
 /// Returns whether the scheme of `address` is `https`, or `None` if it has no scheme.
 pub fn uses_tls(address: &str) -> Option<bool> {

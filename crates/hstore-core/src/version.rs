@@ -11,32 +11,17 @@ use std::fmt;
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version of a cluster, or of a peer, that does not state one.
+    /// The version of a cluster whose log has not raised it yet.
     pub const INITIAL: ClusterVersion = ClusterVersion(1);
-
-    /// Ties sessions and lease renewals to users, and adds credentials and key rotation (ADR 0025).
-    pub const CREDENTIALS: ClusterVersion = ClusterVersion(3);
-
-    /// Keeps a reservation until its node is a member, and allows URLs as peer addresses.
-    pub const MEMBERSHIP: ClusterVersion = ClusterVersion(3);
-
-    /// Lets the large scans of a transaction run outside the state machine (ADR 0028).
-    pub const PREPARED_TXN: ClusterVersion = ClusterVersion(3);
 
     /// Lets a node's snapshots refer to its segment files, and peers repair those (ADR 0029).
     pub const MANIFESTS: ClusterVersion = ClusterVersion(3);
 
-    /// Recognizes the idempotency key of a patch whose JSON is formatted differently (ADR 0030).
-    pub const CHANGE_KEYS: ClusterVersion = ClusterVersion(4);
-
-    /// Lets a write have a TTL, and an idempotency key that lasts a fixed time (ADR 0030).
-    pub const WRITE_OPTIONS: ClusterVersion = ClusterVersion(3);
-
-    /// Lets the limits of the state machine grow with the members' memory (ADR 0025).
-    pub const LIMITS: ClusterVersion = ClusterVersion(4);
-
-    /// Replicates all URLs of each member, and the clusters that this one has replaced (ADR 0036).
-    pub const V5: ClusterVersion = ClusterVersion(5);
+    /// The lowest version at which this release accepts writes. A leader commits it first.
+    ///
+    /// It is below [`ClusterVersion::PREVIOUS`], because the previous release can hold a cluster
+    /// at this version indefinitely, in its own rollback window.
+    pub const MINIMUM: ClusterVersion = ClusterVersion(5);
 
     /// Logs the status of each entry's time, and lets that time decrease (ADR 0041).
     pub const CLUSTER_TIME: ClusterVersion = ClusterVersion(6);
@@ -47,8 +32,9 @@ impl ClusterVersion {
     /// Keeps the history from before the revisions that a restore has skipped (ADR 0010).
     pub const REVISION_GAPS: ClusterVersion = ClusterVersion(7);
 
-    /// The highest version that an upgraded cluster reaches without a rollback window (ADR 0039).
-    pub const IMMEDIATE_MAX: ClusterVersion = ClusterVersion(6);
+    /// The highest version that the previous release supports. Every peer must support it, and an
+    /// upgraded cluster reaches it without a rollback window (ADR 0039).
+    pub const PREVIOUS: ClusterVersion = ClusterVersion(6);
 
     /// The highest version that this build supports. From version 2 on, every member stops at a
     /// committed command that it does not know.

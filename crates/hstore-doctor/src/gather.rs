@@ -169,23 +169,9 @@ pub async fn identify(
     address: &Address,
 ) -> Result<(ProbeResponse, Option<Takeover>), Error> {
     // A separate client sends neither a cluster ID nor a token, which another cluster would reject.
-    let mut node = (client.separate().only(address.clone())).with_timeout(REQUEST_TIMEOUT);
-    match node.probe_takeover().await {
-        // Older versions reveal their cluster only in its description.
-        Err(error) if error.code() == ErrorCode::Unsupported => {
-            if let Some(user) = client.user() {
-                node = node.as_user(user);
-            }
-            let view = node.describe().await?;
-            let identity = ProbeResponse {
-                cluster_id: view.cluster_id,
-                cluster_name: view.cluster_name,
-                ..ProbeResponse::default()
-            };
-            Ok((identity, None))
-        }
-        result => result.map(|(identity, state)| (identity, state.and_then(Takeover::from_json))),
-    }
+    let node = (client.separate().only(address.clone())).with_timeout(REQUEST_TIMEOUT);
+    let (identity, state) = node.probe_takeover().await?;
+    Ok((identity, state.and_then(Takeover::from_json)))
 }
 
 /// Lists the nodes from the client's addresses, for when the member list is unavailable.
@@ -299,10 +285,7 @@ async fn probe_node(
     if let Some(response) = examined {
         node.examination = examination(response);
     }
-    node.health_failure = match health {
-        Err(error) if error.code() == ErrorCode::Unsupported => None,
-        result => result.unwrap_or_else(|error| Some(error.to_string())),
-    };
+    node.health_failure = health.unwrap_or_else(|error| Some(error.to_string()));
     // A view costs a connection to every member, and learners need none to each other.
     let needs_view = !node.is_learner || leader == 0;
     let view = OptionFuture::from(needs_view.then(|| direct.describe()));

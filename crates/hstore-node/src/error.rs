@@ -204,6 +204,12 @@ pub enum AcceptError {
     /// The peer was removed.
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
+    /// The peer runs a release before the previous one.
+    #[error(
+        "node {0} runs a release before 0.5.0, which cannot run beside this one; upgrade to each \
+         release in turn, or stop all nodes and upgrade them together"
+    )]
+    Outdated(NodeId),
     /// The peer is not a known member.
     #[error("node {0} is not a member of the cluster")]
     Unknown(NodeId),
@@ -219,6 +225,7 @@ impl AcceptError {
             AcceptError::OtherCluster { .. }
             | AcceptError::OtherNode { .. }
             | AcceptError::OtherIncarnation(_) => ErrorCode::ClusterMismatch,
+            AcceptError::Outdated(_) => ErrorCode::FormatTooNew,
             AcceptError::Removed(_) => ErrorCode::NodeRemoved,
             AcceptError::Unknown(_) => ErrorCode::NodeNotFound,
             AcceptError::Unavailable => ErrorCode::ShuttingDown,

@@ -52,7 +52,7 @@ mod trace;
 mod watch;
 
 pub use client::ClientId;
-pub use cluster_time::{ClusterTime, add_clock_to_note};
+pub use cluster_time::ClusterTime;
 pub use concurrency::ClaimWriter;
 pub use concurrency::{Claim, ClaimError, ClaimKind, ClaimLease, GrantedClaim, Observation};
 pub use config::{KeepHistory, NodeConfig, ResponseLimits};

@@ -83,7 +83,7 @@ impl LocalMember {
     }
 
     pub(crate) fn is_rollback_window_open(&self) -> bool {
-        (ClusterVersion::IMMEDIATE_MAX..ClusterVersion::SUPPORTED)
+        (ClusterVersion::PREVIOUS..ClusterVersion::SUPPORTED)
             .contains(&self.consensus.store().cluster_version())
     }
 

@@ -107,7 +107,7 @@ impl RollbackWindow {
         if self.is_new_cluster && !is_forming || self.has_passed(length) {
             ClusterVersion::SUPPORTED
         } else {
-            ClusterVersion::IMMEDIATE_MAX
+            ClusterVersion::PREVIOUS
         }
     }
 }

@@ -27,6 +27,8 @@ mod segments;
 mod space;
 #[path = "cluster/transfers.rs"]
 mod transfers;
+#[path = "cluster/versions.rs"]
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -76,6 +78,8 @@ struct Network {
     /// Determines the size of the store's segments too.
     has_small_segments: bool,
     executors: PausableExecutors,
+    /// The addresses whose nodes respond to probes as release 0.4.0 does.
+    outdated: Mutex<Vec<&'static str>>,
 }
 
 impl Transport for Network {
@@ -121,6 +125,9 @@ impl Transport for Network {
                     }
                 }
             });
+        }
+        if hello.class == Class::Control && self.outdated.lock().unwrap().contains(&&*to.address) {
+            far = versions::as_outdated(far);
         }
         let result = node.accept(&hello, far).map(|()| near).map_err(|error| {
             let code = error.code();

@@ -10,36 +10,27 @@ use hstore_storage::os::MirroredFile;
 use hstore_term::{CommandError, IoContext as _};
 use serde::{Deserialize, Serialize};
 
-/// The settings that etcd's command line can imply, and that release 0.1.0 would refuse in the record
-/// after a rollback. They are stored in a table of their own, which it ignores.
-const LATER_SETTINGS: [&str; 3] = [
-    "auth-token-idle-timeout",
-    "etcd-peer-urls",
-    "max-concurrent-streams",
-];
-
-/// The same for releases before 0.4.0, which read the table of [`LATER_SETTINGS`].
-const URL_SETTINGS: [&str; 2] = ["advertise-client-urls", "advertise-peer-urls"];
-
-/// The same for releases before 0.5.0.
-const AUTH_SETTINGS: [&str; 2] = ["require-auth", "root-password-file"];
-
-#[derive(Serialize, Deserialize)]
+/// A record as any release has written it. Up to 0.5.0, some settings had tables of their own.
+#[derive(Deserialize)]
 struct Stored {
     #[serde(flatten)]
     record: StartRecord,
-    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    #[serde(default)]
     later_settings: toml::Table,
-    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    #[serde(default)]
     url_settings: toml::Table,
-    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    #[serde(default)]
     auth_settings: toml::Table,
 }
 
-impl Stored {
-    fn parse(bytes: &[u8]) -> io::Result<Stored> {
-        toml::from_str(str::from_utf8(bytes).map_err(io::Error::other)?).map_err(io::Error::other)
-    }
+fn parse(bytes: &[u8]) -> io::Result<StartRecord> {
+    let text = str::from_utf8(bytes).map_err(io::Error::other)?;
+    let stored: Stored = toml::from_str(text).map_err(io::Error::other)?;
+    let mut record = stored.record;
+    record.settings.extend(stored.later_settings);
+    record.settings.extend(stored.url_settings);
+    record.settings.extend(stored.auth_settings);
+    Ok(record)
 }
 
 /// Describes how a node was last started. Stored in its data directory.
@@ -94,30 +85,18 @@ impl StartRecord {
     /// The file with its second copy.
     pub const MIRRORED: MirroredFile = MirroredFile {
         name: Self::FILE,
-        is_valid: |bytes| Stored::parse(bytes).is_ok(),
+        is_valid: |bytes| parse(bytes).is_ok(),
     };
 
     /// Reads the record from a data directory, if it has one.
     pub fn read(data: &Path) -> Result<Option<StartRecord>, CommandError> {
         let path = data.join(Self::FILE);
         let record = match Self::MIRRORED.read(data) {
-            Ok(bytes) => Stored::parse(&bytes).map(Some),
+            Ok(bytes) => parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
-        let merge = |Stored {
-                         mut record,
-                         later_settings,
-                         url_settings,
-                         auth_settings,
-                     }| {
-            record.settings.extend(later_settings);
-            record.settings.extend(url_settings);
-            record.settings.extend(auth_settings);
-            record
-        };
-        let record = record.map_err(|error| crate::owner::io_error(data, &path, &error))?;
-        Ok(record.map(merge))
+        record.map_err(|error| crate::owner::io_error(data, &path, &error))
     }
 
     /// Durably writes the record to a data directory.
@@ -127,22 +106,7 @@ impl StartRecord {
     }
 
     fn replace(&self, data: &Path) -> io::Result<()> {
-        let mut record = self.clone();
-        let mut take = |keys: &[&str]| {
-            keys.iter()
-                .filter_map(|key| record.settings.remove_entry(*key))
-                .collect()
-        };
-        let later_settings = take(&LATER_SETTINGS);
-        let url_settings = take(&URL_SETTINGS);
-        let auth_settings = take(&AUTH_SETTINGS);
-        let body = toml::to_string(&Stored {
-            record,
-            later_settings,
-            url_settings,
-            auth_settings,
-        })
-        .map_err(io::Error::other)?;
+        let body = toml::to_string(self).map_err(io::Error::other)?;
         // With the last line, deleting the last setting does not look like a truncation.
         let text = format!(
             "# Written by hstore-server at each start: how this node was started.\n\
@@ -165,17 +129,20 @@ impl StartRecord {
 }
 
 #[test]
-fn later_settings_are_hidden_from_the_previous_release() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings =
-        toml::from_str("name = 'a'\netcd-peer-urls = true\nadvertise-peer-urls = 'x'").unwrap();
-    let record = StartRecord {
-        settings,
-        ..StartRecord::default()
-    };
-    record.write(dir.path()).unwrap();
-    let text = std::fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
-    let released: StartRecord = toml::from_str(&text).unwrap();
-    assert!(released.settings.keys().eq(["name"]), "{text}");
-    assert_eq!(StartRecord::read(dir.path()).unwrap(), Some(record));
+fn settings_in_the_tables_of_earlier_releases_are_read() {
+    let text = "name = 'a'\nclient_address = ''\npeer_address = ''\nsettings.name = 'a'\n\
+        later_settings.etcd-peer-urls = true\nurl_settings.advertise-peer-urls = 'x'\n\
+        auth_settings.require-auth = true";
+    let record = parse(text.as_bytes()).unwrap();
+    let mut keys: Vec<_> = record.settings.keys().collect();
+    keys.sort();
+    assert_eq!(
+        keys,
+        [
+            "advertise-peer-urls",
+            "etcd-peer-urls",
+            "name",
+            "require-auth"
+        ]
+    );
 }

@@ -46,7 +46,7 @@ use crate::services::lifecycle::Lifecycle;
 use crate::services::node::recent_logs;
 use crate::services::render;
 use crate::services::settings::StartSettings;
-use crate::services::standby::{VERSION, mark, position};
+use crate::services::standby::{mark, position};
 
 /// The limits for reading a request. The largest is a login.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -192,7 +192,6 @@ impl StoppedNode {
                     name,
                     password: Zeroizing::new(password),
                     cluster,
-                    version: VERSION,
                     jwt_key: caller.jwt_key.clone(),
                     client_ip: address.map(|address| address.ip()),
                     deadline: deadlines(headers, LOGIN_TIMEOUT).0,

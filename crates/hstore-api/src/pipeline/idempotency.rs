@@ -1,15 +1,11 @@
 //! Converts a request's idempotency key and TTL to the options of its command (ADR 0030).
 //!
-//! Below cluster version 3, each user and key is a session, and each distinct request is a sequence
-//! number in it.
-//!
 //! Invariants:
 //! - Every node derives the same values, so a retry may use any node.
 //! - While authentication is enabled, a client cannot compute the request ID of another user's
 //!   write, with which it could read or discard the cached result.
 
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
@@ -17,26 +13,16 @@ use hstore_core::auth::{Auth, Principal};
 use hstore_core::command::{Proposal, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
-use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
-use hstore_node::{Node, NodeError};
+use hstore_node::Node;
 use hstore_proto::hstore::v1::ChangeRequest;
 use hstore_proto::hstore::v1::change_request::Function;
 use hstore_proto::status;
 use prost::Message as _;
 use sha2::Sha256;
-use tokio::time::Instant;
 use tonic::Status;
 
 use super::call::CallContext;
-use crate::errors::node_error;
-
-/// The cluster version that introduced changes.
-const CHANGES: ClusterVersion = ClusterVersion(2);
-
-/// How long a write waits for a new cluster to leave version 1. In a cluster that stays there, it
-/// delays every write that has a key.
-const FOUNDING_WAIT: Duration = Duration::from_millis(250);
 
 const KEY_BYTES_MAX: usize = 255;
 
@@ -54,22 +40,7 @@ pub(crate) struct RequestedOptions {
 
 impl RequestedOptions {
     /// Adds the options to the proposal of a put, a delete or a transaction.
-    pub(crate) async fn apply(
-        &self,
-        node: &Node,
-        proposal: Proposal,
-        deadline: Instant,
-    ) -> Result<Proposal, NodeError> {
-        if node.cluster_version() < ClusterVersion::WRITE_OPTIONS {
-            // A node that lags behind a new version would miss the keys that were used since.
-            node.caught_up(deadline).await?;
-            let deadline = deadline.min(Instant::now() + FOUNDING_WAIT);
-            let _may_stay = node.await_cluster_version(CHANGES, deadline).await;
-        }
-        Ok(self.apply_at(node.cluster_version(), &node.auth(), proposal))
-    }
-
-    fn apply_at(&self, version: ClusterVersion, auth: &Auth, mut proposal: Proposal) -> Proposal {
+    pub(crate) fn apply(&self, auth: &Auth, mut proposal: Proposal) -> Proposal {
         let mut key = None;
         if !self.idempotency_key.is_empty() {
             // The principal is left out, because it changes with each login.
@@ -77,9 +48,6 @@ impl RequestedOptions {
             let mut bound = bind(&self.idempotency_key, &request, self.ttl_s);
             if self.ttl_s.is_none() {
                 let id = request_id(auth, &proposal.principal, &self.idempotency_key, &request);
-                if version < ClusterVersion::WRITE_OPTIONS {
-                    return proposal.with_request(Some(id));
-                }
                 bound = bound.or_request(id);
             }
             key = Some(bound);
@@ -101,7 +69,7 @@ pub(crate) fn check_idempotency_key(key: &[u8]) -> Result<(), Status> {
 }
 
 /// Returns the request ID and the options of a change.
-pub(crate) async fn for_change(
+pub(crate) fn for_change(
     node: &Node,
     call: &CallContext,
     request: &ChangeRequest,
@@ -113,28 +81,13 @@ pub(crate) async fn for_change(
     }
     check_idempotency_key(key)?;
     let encoded = request.encode_to_vec();
-    let normalized = with_normalized_patch(request);
-    let needed = normalized
-        .as_ref()
-        .map_or(ClusterVersion::WRITE_OPTIONS, |_| {
-            ClusterVersion::CHANGE_KEYS
-        });
-    if node.cluster_version() < needed {
-        Box::pin(learn_version(node, call))
-            .await
-            .map_err(node_error)?;
-    }
-    let version = node.cluster_version();
     // The whole request, which includes the key, takes the place of the key.
     let mut bound = bind(&encoded, &[], ttl_s);
     if ttl_s.is_none() {
         let id = request_id(&node.auth(), &call.principal, key, &encoded);
-        if version < ClusterVersion::WRITE_OPTIONS {
-            return Ok((Some(id), WriteOptions::default()));
-        }
         bound = bound.or_request(id);
     }
-    if let Some(normalized) = normalized.filter(|_| version >= needed) {
+    if let Some(normalized) = with_normalized_patch(request) {
         bound = bind(&normalized, &encoded, ttl_s).or_key(bound);
     }
     Ok((None, WriteOptions::new(Some(bound), ttl_s)))
@@ -157,12 +110,6 @@ fn with_normalized_patch(request: &ChangeRequest) -> Option<Vec<u8>> {
     Some(request.encode_to_vec())
 }
 
-/// A node that lags behind a new cluster version would miss the keys that were used since.
-async fn learn_version(node: &Node, call: &CallContext) -> Result<(), NodeError> {
-    node.caught_up(call.deadline).await?;
-    node.await_cluster_version(CHANGES, call.deadline).await
-}
-
 fn bind(key: &[u8], request: &[u8], ttl_s: Option<NonZeroU64>) -> IdempotencyKey {
     IdempotencyKey::new(
         key,
@@ -170,7 +117,7 @@ fn bind(key: &[u8], request: &[u8], ttl_s: Option<NonZeroU64>) -> IdempotencyKey
     )
 }
 
-/// Returns the request ID that stands for a key below cluster version 3.
+/// Returns the request ID under which data from below cluster version 3 has the result of a key.
 fn request_id(auth: &Auth, principal: &Principal, key: &[u8], request: &[u8]) -> RequestId {
     let secret = auth.stable_key().map_or([0; 32], |secret| secret.0);
     let user = match principal {
@@ -199,9 +146,12 @@ fn digest(secret: &[u8], parts: &[&[u8]]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use hstore_core::command::{Command, Put};
     use hstore_core::limits::Limits;
     use hstore_proto::hstore::v1::change_request::Function;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::pipeline::call::direct;
@@ -211,8 +161,6 @@ mod tests {
     #[tokio::test]
     async fn put_with_a_key_runs_once_before_and_after_the_upgrade() {
         let (api, _lifecycle) = api_context_with(|_config| {}).await;
-        let old = ClusterVersion::INITIAL;
-        let new = ClusterVersion::WRITE_OPTIONS;
         let put = Command::Put(Put {
             key: "k".into(),
             value: Bytes::new(),
@@ -221,15 +169,18 @@ mod tests {
             ignore_value: false,
             ignore_lease: false,
         });
-        for (version, key, revision) in [(old, "a", 2), (old, "a", 2), (new, "a", 2), (new, "b", 3)]
-        {
+        let plain = || Proposal::new(Principal::Anonymous, put.clone());
+        let auth = api.node.auth();
+        let keyed = |key: &'static str| {
             let options = RequestedOptions {
                 idempotency_key: key.into(),
                 ttl_s: None,
             };
-            let proposal = Proposal::new(Principal::Anonymous, put.clone());
-            let proposal = options.apply_at(version, &api.node.auth(), proposal);
-            assert_eq!(proposal.command == put, version == old);
+            options.apply(&auth, plain())
+        };
+        let id = request_id(&auth, &Principal::Anonymous, b"a", &plain().encode());
+        let in_session = plain().with_request(Some(id));
+        for (proposal, revision) in [(in_session, 2), (keyed("a"), 2), (keyed("b"), 3)] {
             let deadline = Instant::now() + Duration::from_mins(1);
             let (_, outcome) = api.node.submit(proposal, deadline).await.unwrap();
             assert!(outcome.result.is_ok(), "{outcome:?}");

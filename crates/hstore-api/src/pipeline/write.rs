@@ -32,8 +32,7 @@ pub(crate) async fn propose(
 ) -> Result<(Header, Result<Reply, Refusal>), Status> {
     let mut proposal = Proposal::new(call.principal, command).with_request(call.request_id);
     if let Some(options) = call.options {
-        let applied = Box::pin(options.apply(node, proposal, call.deadline));
-        proposal = applied.await.map_err(proposal_failed)?;
+        proposal = options.apply(&node.auth(), proposal);
     }
     let submitted = submit(node, call.auditor, proposal, call.deadline).await;
     result_of(submitted.map_err(proposal_failed)?)

@@ -14,7 +14,6 @@ use hstore_core::error::ErrorCode;
 use hstore_core::limits::Limits;
 use hstore_core::outcome::Reply;
 use hstore_core::validate;
-use hstore_core::version::ClusterVersion;
 use hstore_etcd_snapshot::password as bcrypt;
 use hstore_node::Node;
 use hstore_proto::convert::{keys, permission};
@@ -132,20 +131,14 @@ impl AuthService {
             let detail = format!("the password must be at most {PASSWORD_BYTES_MAX} bytes");
             return Err(status::failure(ErrorCode::InvalidArgument, detail));
         }
-        // Members that support only the initial version cannot verify bcrypt.
-        let bcrypt_cost = self
-            .bcrypt_cost
-            .filter(|_| self.node.cluster_version() > ClusterVersion::INITIAL);
         self.logins
             .hasher
-            .hash(password, bcrypt_cost, deadline)
+            .hash(password, self.bcrypt_cost, deadline)
             .await
     }
 
     /// Returns the hash that a request supplies in place of a password: bcrypt, in base64.
-    fn supplied_hash(&self, text: &str) -> Result<PasswordHash, Status> {
-        let required = self.node.require_cluster_version(ClusterVersion(2));
-        required.map_err(node_error)?;
+    fn supplied_hash(text: &str) -> Result<PasswordHash, Status> {
         let decoded = STANDARD
             .decode(text)
             .ok()
@@ -226,7 +219,6 @@ implement!(
                 name,
                 password,
                 cluster: self.node.cluster_id(),
-                version: self.node.cluster_version(),
                 jwt_key,
                 client_ip,
                 deadline,
@@ -257,7 +249,7 @@ implement!(
             let password = if options.is_some_and(|options| options.no_password) {
                 None
             } else if password.is_empty() && !hashed_password.is_empty() {
-                Some(self.supplied_hash(&hashed_password)?)
+                Some(Self::supplied_hash(&hashed_password)?)
             } else {
                 Some(self.hash(password, call.deadline).await?)
             };
@@ -327,22 +319,10 @@ implement!(
             } = request.into_inner();
             let password = match (password.is_empty(), hashed_password.is_empty()) {
                 (false, _) => self.hash(Zeroizing::new(password), call.deadline).await?,
-                (true, false) => self.supplied_hash(&hashed_password)?,
+                (true, false) => Self::supplied_hash(&hashed_password)?,
                 // As in etcd, this does not set an empty password.
                 (true, true) => PasswordHash::new(NO_LOGIN),
             };
-            if self
-                .node
-                .auth()
-                .user(&name)
-                .is_some_and(|user| user.password().is_none())
-            {
-                // Before this version, the command would succeed and set nothing.
-                let required = self
-                    .node
-                    .await_cluster_version(ClusterVersion::CREDENTIALS, call.deadline);
-                required.await.map_err(node_error)?;
-            }
             let name = name.into();
             let command = AuthCommand::UserPassword { name, password };
             let header = Some(self.propose(call, command).await?);

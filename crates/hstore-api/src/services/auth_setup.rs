@@ -9,7 +9,6 @@ use hstore_core::auth::{
 };
 use hstore_core::command::{Command, Proposal};
 use hstore_core::error::ErrorCode;
-use hstore_core::version::ClusterVersion;
 use hstore_node::{Node, NodeError};
 use tokio::time::Instant;
 
@@ -30,11 +29,6 @@ pub(crate) async fn set_up(
     audit: &AuditLog,
     deadline: Instant,
 ) -> Result<(), NodeError> {
-    if password.is_some() {
-        // Before this version, a user without a password could not be given one.
-        let version = ClusterVersion::CREDENTIALS;
-        node.await_cluster_version(version, deadline).await?;
-    }
     loop {
         node.caught_up(deadline).await?;
         let auth = node.auth();

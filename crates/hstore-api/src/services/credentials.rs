@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use hstore_core::auth::{Auth, CredentialsCommand, PasswordDigest, ROOT_USER, TokenKey};
 use hstore_core::error::ErrorCode;
-use hstore_core::version::ClusterVersion;
 use hstore_proto::hstore::v1::credentials_server::Credentials;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
 use hstore_proto::hstore::v1::{
@@ -19,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::trust::{TrustService, revoke_tokens};
-use crate::errors::{node_error, with_remedy};
+use crate::errors::with_remedy;
 use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::audit::{AuditLog, name_credential};
 use crate::pipeline::authorize::require_root;
@@ -34,13 +33,11 @@ pub(crate) struct CredentialsService {
 }
 
 impl CredentialsService {
-    /// Checks that the caller is root, and that every member enforces what this service records.
+    /// Checks that the caller is root.
     async fn authorize<T: Sync>(&self, request: &Request<T>) -> Result<CallContext, Status> {
         let node = &self.trust.node;
         let call = CallContext::new(request, node)?;
         require_root(node, &call.principal, call.deadline).await?;
-        let upgraded = node.await_cluster_version(ClusterVersion::CREDENTIALS, call.deadline);
-        upgraded.await.map_err(node_error)?;
         Ok(call)
     }
 

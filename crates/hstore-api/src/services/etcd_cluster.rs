@@ -10,7 +10,6 @@ use hstore_core::id::NodeId;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
 use hstore_core::topology::URLS_MAX;
 use hstore_core::validate;
-use hstore_core::version::ClusterVersion;
 use hstore_node::{Node, NodeError};
 use hstore_proto::etcdserverpb::cluster_server::Cluster;
 use hstore_proto::etcdserverpb::{
@@ -202,9 +201,7 @@ implement!(
                 .update_member(&call.principal, node, peer_address, call.deadline)
                 .await
                 .map_err(node_error)?;
-            if self.node.cluster_version() >= ClusterVersion::V5 {
-                self.assign(node, urls, &call).await?;
-            }
+            self.assign(node, urls, &call).await?;
             Ok(Response::new(MemberUpdateResponse {
                 members: self.updated_members(call).await,
                 header: Some(self.header()),

@@ -38,7 +38,7 @@ pub(crate) async fn handle_change(
     call: CallContext,
     request: ChangeRequest,
 ) -> Result<ChangeResponse, Status> {
-    let options = idempotency::for_change(node, &call, &request).await?;
+    let options = idempotency::for_change(node, &call, &request)?;
     let function = request.function.map(convert::change::function);
     let (Some(function), Some(query)) = (function, convert::change::query(request.query)) else {
         let cause = "the function is missing, or the function or the query is unknown";

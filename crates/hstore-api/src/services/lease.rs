@@ -6,7 +6,6 @@ use hstore_core::command::{Command, GrantLease, RequestId};
 use hstore_core::error::ErrorCode;
 use hstore_core::outcome::{LeaseReply, Refusal, Reply};
 use hstore_core::validate;
-use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
 use hstore_proto::etcdserverpb::lease_server::Lease;
 use hstore_proto::etcdserverpb::{
@@ -59,11 +58,7 @@ implement!(
             let call = CallContext::new(&request, &self.node)?;
             let LeaseGrantRequest { ttl, id } = request.into_inner();
             let grant = GrantLease {
-                lease: if id == 0 {
-                    choose_id(&self.node, &call)
-                } else {
-                    id
-                },
+                lease: if id == 0 { choose_id(&call) } else { id },
                 ttl,
             };
             validate::grant_lease(grant).map_err(invalid_request)?;
@@ -229,16 +224,14 @@ fn command_error(result: Result<Reply, Refusal>) -> Status {
 ///
 /// If there is a request ID, every node derives the same lease ID from it. A retry on another node
 /// depends on this, because the deduplicated outcome does not include the lease ID.
-fn choose_id(node: &Node, call: &CallContext) -> i64 {
+fn choose_id(call: &CallContext) -> i64 {
     let Some(RequestId {
         client, sequence, ..
     }) = call.request_id
     else {
         return random_lease_id();
     };
-    if let Principal::User(user) = &call.principal
-        && node.cluster_version() >= ClusterVersion::CREDENTIALS
-    {
+    if let Principal::User(user) = &call.principal {
         // Other users see lease IDs. They must neither learn the client's ID nor predict the next.
         let ids = [client, sequence].map(u64::to_be_bytes).concat();
         let digest = Sha256::new_with_prefix(ids)

@@ -5,7 +5,6 @@
 
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
-use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
 use hstore_tls::{Port, Security};
 use tonic::Status;
@@ -45,7 +44,6 @@ impl PeerUrls<'_> {
         }
         let keeps_scheme = is_other
             || has_urls
-                && self.node.cluster_version() >= ClusterVersion::MEMBERSHIP
                 && (is_lasting
                     || self
                         .node

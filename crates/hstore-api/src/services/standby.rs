@@ -12,7 +12,6 @@ use hstore_core::auth::Auth;
 use hstore_core::codec::{encode_auth, encode_membership};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{AuthRevision, ClusterId, NodeId};
-use hstore_core::version::ClusterVersion;
 use hstore_node::{LeaderState, Node, NodeError};
 use hstore_proto::hstore::v1::standby_server::Standby;
 use hstore_proto::hstore::v1::{
@@ -31,9 +30,6 @@ use super::render::index_or_zero;
 use crate::errors::{node_error, with_remedy};
 use crate::options::ApiConfig;
 use crate::pipeline::call::{CallContext, RpcResult, connection};
-
-/// From this version on, every member serves `FollowCluster`.
-pub(crate) const VERSION: ClusterVersion = ClusterVersion(3);
 
 /// Lets a follower detect a dead connection.
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -77,9 +73,6 @@ implement!(
                     "the node is still joining its cluster. Try again once it is ready",
                 ));
             }
-            self.node
-                .require_cluster_version(VERSION)
-                .map_err(node_error)?;
             let asking = timeout_at(
                 call.deadline,
                 self.node.prepare_stop(request.get_ref().force),

@@ -11,7 +11,6 @@ use hstore_core::auth::{
     AuthRefusal, CredentialsCommand, PasswordDigest, Principal, ROOT_USER, TokenKey,
 };
 use hstore_core::error::ErrorCode;
-use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{
@@ -94,8 +93,7 @@ implement!(
                 // The caller was authorized, possibly as the anonymous user that has just lost access.
                 call.principal = Principal::Node;
             }
-            let has_credentials = self.node.cluster_version() >= ClusterVersion::CREDENTIALS;
-            let finishes = step == Step::FinishRotation(true) && has_credentials;
+            let finishes = step == Step::FinishRotation(true);
             if finishes {
                 // The caller's own token or credential may end below.
                 call.principal = Principal::Node;
@@ -226,22 +224,14 @@ impl TrustService {
             return Err(auth_error(AuthRefusal::UserNotFound));
         }
         let ttl = ttl_or(ttl_s, CERTIFICATE_TTL_DEFAULT);
-        let (serial, issued) = if self.node.cluster_version() >= ClusterVersion::CREDENTIALS {
-            let (issued, mut credential) =
-                trust.issue_credential(user, ttl).map_err(trust_error)?;
-            credential.password = password;
-            let serial = credential.id;
-            let user = user.into();
-            propose_credentials(
-                &self.node,
-                &call,
-                CredentialsCommand::Add { user, credential },
-            )
-            .await?;
-            (serial, issued)
-        } else {
-            (0, trust.issue_client(user, ttl).map_err(trust_error)?)
+        let (issued, mut credential) = trust.issue_credential(user, ttl).map_err(trust_error)?;
+        credential.password = password;
+        let serial = credential.id;
+        let command = CredentialsCommand::Add {
+            user: user.into(),
+            credential,
         };
+        propose_credentials(&self.node, &call, command).await?;
         tracing::info!(
             user,
             expires_s = issued.expires_s,

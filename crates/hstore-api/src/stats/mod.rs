@@ -69,8 +69,7 @@ pub(crate) async fn run_sampler(
         stats.problems.extend(history.limits.problems());
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
-        let mut note = [stats.encode_to_vec(), history.timeline.note()].concat();
-        hstore_node::add_clock_to_note(&mut note, hstore_term::clock::host_time(), status.uptime);
+        let note = [stats.encode_to_vec(), history.timeline.note()].concat();
         node.write_note(note.into());
     }
 }

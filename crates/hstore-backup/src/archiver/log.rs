@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_core::id::{LogIndex, Revision};
-use hstore_core::version::ClusterVersion;
 use hstore_node::Node;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -36,9 +35,6 @@ const HEAD_LIFETIME: Duration = Duration::from_secs(4);
 
 /// How often an archive with another history is checked again, which takes a listing.
 const DIVERGED_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Until this version, a member of an earlier release may have to continue or restore the archive.
-const CHAINED_SINCE: ClusterVersion = ClusterVersion(3);
 
 /// Where the next segment begins.
 #[derive(Clone, Copy, Debug)]
@@ -264,9 +260,6 @@ impl<'a> LogArchiver<'a> {
                     payload,
                 });
             }
-        }
-        if self.node.cluster_version() < CHAINED_SINCE {
-            links.clear();
         }
         Ok(Some((Segment { entries, links }, stamps)))
     }

@@ -50,7 +50,11 @@ pub(super) async fn is_compacted(context: &Context, keys: &KeyRange, past: Past)
         Past::Time(time_ms) => (time_ms, false),
         Past::Age(age_ms) => (age_ms, true),
     };
-    let found = context.client.find_revision(time).await;
+    let request = SelectRevisionRequest {
+        time: Some(time),
+        for_compaction: false,
+    };
+    let found = context.client.select_revision(request).await;
     found.is_err_and(|it| it.code() == ErrorCode::Compacted)
 }
 

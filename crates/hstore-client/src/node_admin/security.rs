@@ -116,19 +116,6 @@ impl AdminClient {
         rpc!(self, TrustClient::revoke_token(request)).map(drop)
     }
 
-    /// Issues a client certificate for `user`. A `ttl` of zero selects the default.
-    pub async fn issue_certificate(
-        &self,
-        user: &str,
-        ttl: Duration,
-    ) -> Result<v1::IssueCertificateResponse> {
-        let request = v1::IssueCertificateRequest {
-            user: user.to_owned(),
-            ttl_s: whole_seconds(ttl),
-        };
-        rpc!(self, TrustClient::issue_certificate(request))
-    }
-
     /// Issues a certificate for `user` and, optionally, a password that is valid as long as the
     /// certificate. A `ttl` of zero selects the default.
     pub async fn issue_credentials(
@@ -154,7 +141,7 @@ impl AdminClient {
     /// The metadata that limits a list of credentials to those of the current CA.
     pub const CURRENT_CA_ONLY: &str = "hstore-current-ca-only";
 
-    /// Lists the credentials that outlast the CA's rotation. A node before 0.4.0 lists all.
+    /// Lists the credentials that outlast the CA's rotation.
     pub async fn credentials_of_current_ca(&self) -> Result<Vec<v1::CredentialInfo>> {
         let mut request = self.timed(v1::ListCredentialsRequest {}, self.rpc_timeout);
         request
@@ -186,23 +173,11 @@ impl AdminClient {
         Ok(rpc!(self, AuthClient::auth_status(AuthStatusRequest {}))?.enabled)
     }
 
-    /// Creates a user, unless the user exists. Returns whether it was created.
-    pub async fn ensure_user(&self, name: &str, password: &str) -> Result<bool> {
-        self.add_user(name, Some(password)).await
-    }
-
-    /// Like [`AdminClient::ensure_user`], for a user that has only issued credentials.
-    pub async fn ensure_user_without_password(&self, name: &str) -> Result<bool> {
-        self.add_user(name, None).await
-    }
-
-    async fn add_user(&self, name: &str, password: Option<&str>) -> Result<bool> {
+    /// Creates a user without a password, unless the user exists. Returns whether it was created.
+    pub async fn ensure_user(&self, name: &str) -> Result<bool> {
         let request = AuthUserAddRequest {
             name: name.to_owned(),
-            password: password.unwrap_or_default().to_owned(),
-            options: Some(UserAddOptions {
-                no_password: password.is_none(),
-            }),
+            options: Some(UserAddOptions { no_password: true }),
             ..AuthUserAddRequest::default()
         };
         match rpc!(self, AuthClient::user_add(request)) {

@@ -23,7 +23,7 @@ use super::{
 use crate::id::AuthRevision;
 use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
-use crate::version::ClusterVersion;
+use crate::machine::Rules;
 
 /// Maximum encoded size of all users, roles and permissions.
 pub const AUTH_BYTES_MAX: usize = 1024 * 1024;
@@ -278,19 +278,16 @@ impl Auth {
     }
 
     /// Applies a command. The caller must have authorized it.
-    pub(crate) fn apply(
-        &mut self,
-        command: AuthCommand,
-        version: ClusterVersion,
-    ) -> Result<(), AuthRefusal> {
-        let has_credentials = version >= ClusterVersion::CREDENTIALS;
+    pub(crate) fn apply(&mut self, command: AuthCommand, rules: Rules) -> Result<(), AuthRefusal> {
         match command {
             AuthCommand::Disable => self.disable(),
             AuthCommand::Enable { key } => return self.enable(key),
             AuthCommand::GrantPermission { role, permission } => {
                 self.grant_permission(&role, &permission)?;
             }
-            AuthCommand::GrantRole { user, role } if has_credentials && &*role == BACKUP_ROLE => {
+            AuthCommand::GrantRole { user, role }
+                if rules.has_backup_role && &*role == BACKUP_ROLE =>
+            {
                 return self.grant_backup_role(&user);
             }
             AuthCommand::GrantRole { user, role } => return self.grant_role(&user, &role),
@@ -299,11 +296,11 @@ impl Auth {
             AuthCommand::RoleAdd { name } => self.role_add(name)?,
             AuthCommand::RoleDelete { name } => self.role_delete(&name)?,
             AuthCommand::UserAdd { name, password } => {
-                self.user_add(name, password, has_credentials)?;
+                self.user_add(name, password, rules)?;
             }
             AuthCommand::UserDelete { name } => self.user_delete(&name)?,
             AuthCommand::UserPassword { name, password } => {
-                self.user_password(&name, password, has_credentials)?;
+                self.user_password(&name, password, rules)?;
             }
         }
         Ok(())
@@ -341,7 +338,7 @@ impl Auth {
         &mut self,
         name: Arc<str>,
         password: Option<PasswordHash>,
-        has_credentials: bool,
+        rules: Rules,
     ) -> Result<(), AuthRefusal> {
         if name.is_empty() {
             return Err(AuthRefusal::UserEmpty);
@@ -351,7 +348,7 @@ impl Auth {
         }
         let mut user = User::new(password, BTreeSet::new(), self.revision.next());
         // An unlisted certificate with this name was issued to an earlier user.
-        user.refuses_unlisted = has_credentials && &*name != ROOT_USER;
+        user.refuses_unlisted = rules.refuses_unlisted_certificates && &*name != ROOT_USER;
         self.check_capacity(user.bytes(&name))?;
         self.users.insert(name, Arc::new(user));
         self.bump_revision();
@@ -371,11 +368,11 @@ impl Auth {
         &mut self,
         name: &str,
         password: PasswordHash,
-        has_credentials: bool,
+        rules: Rules,
     ) -> Result<(), AuthRefusal> {
         let since = self.revision.next();
         let user = self.users.get(name).ok_or(AuthRefusal::UserNotFound)?;
-        let sets_password = has_credentials || user.password.is_some();
+        let sets_password = rules.sets_first_password || user.password.is_some();
         if sets_password {
             self.check_capacity(password.as_str().len())?;
         }

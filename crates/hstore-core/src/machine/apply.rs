@@ -20,7 +20,6 @@ use crate::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use crate::prepared::PreparedTxn;
 use crate::settings::ChangeSettings;
 use crate::trust::{ReplaceTrust, TrustDocument};
-use crate::version::ClusterVersion;
 
 /// From cluster version 3 on, a reply with more records than this is hashed without being encoded,
 /// which would double its memory on every node.
@@ -80,7 +79,7 @@ impl Machine {
     fn hash_outcome(&mut self, outcome: &mut Outcome) -> Bytes {
         if let Ok(reply) = &mut outcome.result
             && reply.record_bytes() > ENCODED_BYTES_MAX
-            && self.cluster_version >= ClusterVersion::CREDENTIALS
+            && self.rules().hashes_large_replies_by_record
         {
             self.hash.add_outcome(&outcome.revision.0.to_le_bytes());
             reply.for_each_record(&mut |record| {
@@ -98,8 +97,7 @@ impl Machine {
         let owner = match principal {
             // No user has a longer name.
             Principal::User(user)
-                if self.cluster_version >= ClusterVersion::CREDENTIALS
-                    && user.name.len() <= NAME_BYTES_MAX =>
+                if self.rules().sessions_have_owners && user.name.len() <= NAME_BYTES_MAX =>
             {
                 Some(user.name.clone())
             }
@@ -116,7 +114,7 @@ impl Machine {
         request: RequestId,
         index: LogIndex,
     ) -> Admission {
-        if self.cluster_version < ClusterVersion::CREDENTIALS {
+        if !self.rules().sessions_have_owners {
             return self.sessions.admit(key, request, index);
         }
         let is_unknown =
@@ -151,9 +149,7 @@ impl Machine {
         }
         view.begin_command(principal);
         self.entry_work.enter(index);
-        if !self.entry_work.has_room_for(&command)
-            && self.cluster_version >= ClusterVersion::CREDENTIALS
-        {
+        if !self.entry_work.has_room_for(&command) && self.rules().bounds_entries {
             return Ok(self.respond(Err(Refusal::EntryFull)));
         }
         let result = match command {
@@ -166,9 +162,9 @@ impl Machine {
                 peer_address,
             } => {
                 self.notices_version += 1;
-                let node =
-                    self.nodes
-                        .allocate(incarnation, &peer_address, index, self.cluster_version);
+                let node = self
+                    .nodes
+                    .allocate(incarnation, &peer_address, index, self.rules());
                 Ok(Reply::Node(node))
             }
             Command::Auth(command) => self.change_auth(command),
@@ -269,7 +265,8 @@ impl Machine {
             AuthCommand::UserDelete { name } => Some(name.clone()),
             _ => None,
         };
-        Arc::make_mut(&mut self.auth).apply(command, self.cluster_version)?;
+        let rules = self.rules();
+        Arc::make_mut(&mut self.auth).apply(command, rules)?;
         if let Some(name) = deleted {
             self.sessions.clear_owner(&name);
         }
@@ -299,7 +296,7 @@ impl Machine {
         let Some(next) = self.revision.0.checked_add(1).map(Revision) else {
             return Ok(Err(Refusal::RevisionsExhausted));
         };
-        let is_bounded = self.cluster_version >= ClusterVersion::CREDENTIALS;
+        let is_bounded = self.rules().bounds_writes;
         let mut writer = Writer::new(view, &self.leases, next, is_bounded);
         let mut result = run(self, &mut writer)?;
         if writer.is_response_too_large() {

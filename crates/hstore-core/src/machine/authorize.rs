@@ -18,7 +18,6 @@ use crate::auth::{Access, Auth, AuthRefusal, Principal};
 use crate::command::{Command, Delete, Operation, Put, Txn};
 use crate::injected_bugs::Bug;
 use crate::key::KeyRange;
-use crate::version::ClusterVersion;
 
 /// Checks that `principal` may execute `command`.
 pub(super) fn check<V: View>(
@@ -38,7 +37,7 @@ pub(super) fn check<V: View>(
         Command::Change(command) => checker.change(&command.change.key),
         Command::EvaluatedCall(call) => checker.change(&call.key),
         Command::Delete(delete) => checker.delete(delete),
-        Command::RenewLease { lease } if machine.cluster_version >= ClusterVersion::CREDENTIALS => {
+        Command::RenewLease { lease } if machine.rules().authorizes_renewals => {
             checker.lease_keys(*lease)
         }
         Command::GrantLease(_) | Command::RenewLease { .. } => auth.check_user(principal),

@@ -8,7 +8,6 @@ use crate::auth::Principal;
 use crate::command::GrantLease;
 use crate::outcome::Refusal;
 use crate::user_limit::{USER_LEASES, UserLimit};
-use crate::version::ClusterVersion;
 
 impl Machine {
     /// Creates a lease. Returns the granted TTL in seconds.
@@ -18,9 +17,7 @@ impl Machine {
         grant: GrantLease,
     ) -> Result<i64, Refusal> {
         let user = match principal {
-            Principal::User(user) if self.cluster_version >= ClusterVersion::CREDENTIALS => {
-                &user.name
-            }
+            Principal::User(user) if self.rules().leases_have_owners => &user.name,
             _ => return self.leases.grant(grant.lease, grant.ttl, None),
         };
         let owner = owner_id(user);

@@ -42,6 +42,7 @@ use hash::StateHash;
 use idempotency::IdempotencyKeys;
 use lease::Leases;
 use node_ids::NodeIds;
+pub(crate) use rules::Rules;
 use session::Sessions;
 use timeline::Timeline;
 
@@ -77,6 +78,7 @@ mod put;
 mod read;
 mod response_limit;
 mod restore;
+mod rules;
 mod session;
 mod state;
 mod timeline;
@@ -225,6 +227,11 @@ impl Machine {
         self.cluster_version
     }
 
+    #[inline]
+    fn rules(&self) -> Rules {
+        Rules::at(self.cluster_version)
+    }
+
     /// Raises the cluster version. A lower version is ignored.
     pub fn raise_cluster_version(&mut self, version: ClusterVersion) {
         self.cluster_version = self.cluster_version.max(version);
@@ -232,7 +239,7 @@ impl Machine {
 
     /// Applies a membership entry, which ends the reservations of its members.
     pub fn apply_membership(&mut self, membership: &Membership) {
-        if self.cluster_version >= ClusterVersion::MEMBERSHIP {
+        if self.rules().keeps_reservations {
             let reserved = &mut self.nodes.reserved;
             reserved.retain(|node, _| !membership.members.contains_key(node));
             let exists =

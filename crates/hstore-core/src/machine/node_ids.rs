@@ -5,16 +5,16 @@
 //! - Allocation is idempotent per incarnation until the allocation is evicted.
 //! - A reserved ID goes to the first new incarnation with the reserved peer address, and each
 //!   address has at most one reservation.
-//! - From [`ClusterVersion::MEMBERSHIP`] on, a reservation lasts until its node is a member. An ID
+//! - With [`Rules::keeps_reservations`], a reservation lasts until its node is a member. An ID
 //!   in `learners` that is neither reserved nor a member has therefore been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Rules;
 use crate::command::ReserveNode;
 use crate::id::{Incarnation, LogIndex, NodeId};
 use crate::injected_bugs::Bug;
 use crate::outcome::Refusal;
-use crate::version::ClusterVersion;
 
 /// Maximum number of retained allocations. Beyond it the oldest is evicted, and that incarnation
 /// would get a new ID if it requested one again.
@@ -68,7 +68,7 @@ impl NodeIds {
         incarnation: Incarnation,
         peer_address: &str,
         index: LogIndex,
-        version: ClusterVersion,
+        rules: Rules,
     ) -> NodeId {
         if let Some(node) = self.by_incarnation.get(&incarnation) {
             return *node;
@@ -83,7 +83,7 @@ impl NodeIds {
             }
         }
         let node = self
-            .claim(peer_address, index, version)
+            .claim(peer_address, index, rules)
             .unwrap_or_else(|| self.next_id(index));
         self.by_incarnation.insert(incarnation, node);
         node
@@ -95,12 +95,7 @@ impl NodeIds {
     }
 
     /// Returns the ID of the reservation for `peer_address`.
-    fn claim(
-        &mut self,
-        peer_address: &str,
-        index: LogIndex,
-        version: ClusterVersion,
-    ) -> Option<NodeId> {
+    fn claim(&mut self, peer_address: &str, index: LogIndex, rules: Rules) -> Option<NodeId> {
         let mut node = self.reserved_at(peer_address)?;
         let reservation = self.reserved.remove(&node)?;
         if self.is_claimed(node) {
@@ -111,7 +106,7 @@ impl NodeIds {
         if reservation.learner {
             self.add_learner(node);
         }
-        if version >= ClusterVersion::MEMBERSHIP {
+        if rules.keeps_reservations {
             self.reserved.insert(node, reservation);
         }
         Some(node)

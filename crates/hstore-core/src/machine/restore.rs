@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Machine;
+use super::Rules;
 use super::alarms::Alarms;
 use super::hash::StateHash;
 use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, MEMORY_BYTES_PER_LEASE};
@@ -40,7 +41,7 @@ impl Machine {
             let after = self.revision;
             let end = after.0.checked_add_unsigned(bump).map(Revision);
             let end = end.filter(|end| *end <= SKIP_TARGET_MAX)?;
-            if !compacted && self.cluster_version < ClusterVersion::IMMEDIATE_MAX {
+            if !compacted && self.cluster_version < ClusterVersion::PREVIOUS {
                 // Such a state founds a cluster without a rollback window.
                 self.raise_cluster_version(ClusterVersion::SUPPORTED);
             }
@@ -94,7 +95,8 @@ impl Machine {
 
     /// Applies an auth command to an imported state, outside the log and without authorization.
     pub fn import_auth(&mut self, command: AuthCommand) -> Result<(), AuthRefusal> {
-        Arc::make_mut(&mut self.auth).apply(command, self.cluster_version)
+        let rules = self.rules();
+        Arc::make_mut(&mut self.auth).apply(command, rules)
     }
 
     /// Continues from the auth revision of the imported cluster, and ends all older tokens.
@@ -144,11 +146,8 @@ impl Machine {
     pub fn set_root_password(&mut self, password: PasswordHash) -> Result<(), AuthRefusal> {
         let auth = Arc::make_mut(&mut self.auth);
         for command in auth.root_setup(Some(password)) {
-            // Before that version, a user without a password could not be given one.
-            auth.apply(
-                command,
-                self.cluster_version.max(ClusterVersion::CREDENTIALS),
-            )?;
+            // This is in no log, so no node replays it under earlier rules.
+            auth.apply(command, Rules::at(ClusterVersion::MINIMUM))?;
         }
         Ok(())
     }
@@ -202,7 +201,7 @@ impl Machine {
             machine.leases.insert(lease, Lease::new(state, None));
         }
         if machine.leases.count() > LEASE_LIMIT_MIN {
-            machine.raise_cluster_version(ClusterVersion::LIMITS);
+            machine.raise_cluster_version(Rules::MANY_LEASES);
             // The first leader lowers the limit at once, whereas raising it needs every member.
             machine.leases.least_memory = LEASE_LIMIT_MAX * MEMORY_BYTES_PER_LEASE;
         }

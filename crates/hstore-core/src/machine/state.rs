@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Machine;
+use super::Rules;
 use super::alarms::Alarms;
 use super::change::ChainWrite;
 use super::entry_work::EntryWork;
 use super::hash::StateHash;
 use super::idempotency::IdempotencyKeys;
-use super::lease::{LEASE_LIMIT_MAX, LEASE_LIMIT_MIN, Leases};
+use super::lease::{LEASE_LIMIT_MAX, Leases};
 use super::lease_table::{Lease, LeaseTable};
 use super::node_ids::{LEARNERS_MAX, NODES_MAX, NodeIds, RESERVED_MAX, Reservation};
 use super::session::{Session, SessionKey, Sessions};
@@ -326,12 +327,7 @@ fn leases_from_wire(
     version: ClusterVersion,
     leases: Vec<wire::Lease>,
 ) -> Result<Leases, DecodeError> {
-    let leases_max = if version < ClusterVersion::LIMITS {
-        LEASE_LIMIT_MIN
-    } else {
-        LEASE_LIMIT_MAX
-    };
-    if leases.len() as u64 > leases_max {
+    if leases.len() as u64 > Rules::at(version).leases_max {
         return Err(DecodeError::Malformed("too many leases"));
     }
     let mut all = Leases::default();

@@ -98,9 +98,7 @@ fn only_listed_credentials_are_accepted() {
 #[test]
 fn certificate_from_before_the_upgrade_works_until_it_is_revoked() {
     let mut store = store_at(2);
-    store
-        .machine
-        .raise_cluster_version(ClusterVersion::CREDENTIALS);
+    store.machine.raise_cluster_version(ClusterVersion(3));
     store.put_with(Proof::UnlistedCertificate).unwrap();
     store.credentials(CredentialsCommand::RevokeUser {
         user: "both".into(),
@@ -187,9 +185,7 @@ fn retry_across_the_upgrade_or_by_a_recreated_user_gets_no_result_and_does_not_r
             .result
     };
     grant(&mut store, 1).unwrap();
-    store
-        .machine
-        .raise_cluster_version(ClusterVersion::CREDENTIALS);
+    store.machine.raise_cluster_version(ClusterVersion(3));
     assert_eq!(grant(&mut store, 1), Err(Refusal::OutcomeForgotten));
     grant(&mut store, 2).unwrap();
     for command in [user_delete("both"), user_add("both", None)] {

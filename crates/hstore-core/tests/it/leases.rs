@@ -214,7 +214,7 @@ fn large_import_starts_at_version_4_and_obeys_the_replicated_limit() {
     let ends = LeaseTime(5000);
     let leases = (1..=200_001).map(|id| (id, LeaseState { ttl, ends }));
     let machine = Machine::from_import(Revision(1), LeaseTime(0), leases).unwrap();
-    assert_eq!(machine.cluster_version(), ClusterVersion::LIMITS);
+    assert_eq!(machine.cluster_version(), ClusterVersion(4));
     let mut store = Store {
         machine,
         ..Store::default()

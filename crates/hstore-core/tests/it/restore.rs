@@ -77,9 +77,9 @@ fn only_skipped_revisions_are_refused_after_a_restore() {
 
 #[test]
 fn restore_compacts_while_the_previous_release_must_read_the_state() {
-    let store = restored(ClusterVersion::IMMEDIATE_MAX);
+    let store = restored(ClusterVersion::PREVIOUS);
     let machine = &store.machine;
-    assert_eq!(machine.cluster_version(), ClusterVersion::IMMEDIATE_MAX);
+    assert_eq!(machine.cluster_version(), ClusterVersion::PREVIOUS);
     assert_eq!(machine.compacted(), Revision(103));
     assert_eq!(machine.revision_gaps().original(Revision(103)), Revision(3));
 

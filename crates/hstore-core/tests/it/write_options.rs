@@ -21,8 +21,7 @@ use crate::options::change_options;
 
 fn store() -> Store {
     Store::default().with(|it| {
-        it.machine
-            .raise_cluster_version(ClusterVersion::WRITE_OPTIONS);
+        it.machine.raise_cluster_version(ClusterVersion(3));
     })
 }
 

@@ -8,8 +8,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::id::NodeId;
-use hstore_core::membership::Membership;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
@@ -90,7 +88,7 @@ impl Checkpoints {
                 }
             }
             let previous = std::mem::replace(&mut version, store.cluster_version());
-            if previous >= ClusterVersion::IMMEDIATE_MAX && version > previous {
+            if previous >= ClusterVersion::PREVIOUS && version > previous {
                 // The previous release refuses to open this snapshot. With an older one, it would
                 // report a successful start, and stop only when it reaches the new version's entry.
                 required = store.stats().applied;
@@ -116,16 +114,8 @@ impl Checkpoints {
     /// Returns the size of the log at which a snapshot is due.
     fn threshold(&self) -> u64 {
         let config = &self.local.config;
-        let store = self.consensus.store();
         let configured = config.snapshot_log_bytes_min;
-        if !store.uses_manifests() {
-            let threshold = configured.max(store.stats().used_bytes() / 2);
-            stagger(
-                threshold,
-                self.consensus.node(),
-                &self.local.leader_state.borrow().membership,
-            )
-        } else if self.capacity.is_disk_low() {
+        if self.capacity.is_disk_low() {
             configured.min(u64::from(config.segment_bytes) / 4)
         } else {
             configured
@@ -174,26 +164,5 @@ fn retention(config: &NodeConfig, reason: Purge, is_needed: bool, live_bytes: u6
         bytes: bytes_max.min(config.log_keep_bytes_max),
         lagging_bytes: bytes_max.min(live_bytes / 4),
         joining_bytes: bytes_max.min(2 * live_bytes + slack),
-    }
-}
-
-/// Scales the threshold of full snapshots by the node's rank in the membership. Members have the
-/// same log and would otherwise all write one at once.
-fn stagger(threshold: u64, node: NodeId, membership: &Membership) -> u64 {
-    let rank = membership.members.range(..node).count() as u64;
-    threshold + threshold * rank / membership.members.len().max(1) as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::voters;
-
-    #[test]
-    fn snapshots_are_staggered_across_members() {
-        assert_eq!(stagger(900, NodeId(7), &Membership::default()), 900);
-        let membership = voters(1, &[3, 7, 20]);
-        let threshold = [3, 7, 20].map(|node| stagger(900, NodeId(node), &membership));
-        assert_eq!(threshold, [900, 1200, 1500]);
     }
 }

@@ -1,11 +1,12 @@
-//! Raises the cluster version once every member supports a higher one, and the rollback window has
-//! passed (ADR 0039).
+//! Raises the cluster version (ADR 0039): to the minimum once a quorum supports that, and further
+//! once every member does and the rollback window has passed.
 //!
-//! Invariant: the window advances only while every member is known to run this release.
+//! Invariants:
+//! - The window advances only while every member is known to run this release.
+//! - A majority that runs an unsupported release is never made to stop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hstore_core::version::ClusterVersion;
@@ -14,14 +15,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::local_member::LocalMember;
 use crate::metadata_files::MetadataFiles;
 use crate::peer::Monitor;
-use crate::raft::Consensus;
+use crate::raft::{Consensus, Quorum as _};
 use crate::rollback_window::RollbackWindow;
 
 /// A restart of all members lengthens the window by up to this time.
 const SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// A joining member must learn that its cluster is new before it can become the leader.
-const FIRST_COPY_POLL: Duration = Duration::from_millis(20);
+/// Writes wait for the minimum version, and a joining member must learn that its cluster is new
+/// before it can become the leader.
+const SHORT_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) struct VersionRaiser {
     pub(crate) consensus: Consensus,
@@ -43,7 +45,7 @@ impl VersionRaiser {
                 .is_some_and(|it| it.since_ms > 0)
         };
         let mut counted_until = Instant::now();
-        let mut wait = FIRST_COPY_POLL;
+        let mut wait = SHORT_POLL;
         while current() < ClusterVersion::SUPPORTED || !is_stamping() {
             // A suspended host, or a jump of its clock, must not use up the window.
             let step = counted_until.elapsed().min(2 * interval);
@@ -58,35 +60,38 @@ impl VersionRaiser {
             let membership = consensus.membership();
             let voters = membership.voters.iter().map(BTreeSet::len).min();
             let is_forming = voters.unwrap_or(0) < self.local.config.initial_voters;
-            let members = membership.members.into_keys();
-            let peers: Vec<_> = members
-                .filter(|node| *node != self.consensus.node())
-                .collect();
-            let can_stamp = peers
-                .iter()
-                .all(|it| self.monitor.report(*it).is_some_and(|it| it.stores_stamps));
-            consensus
-                .peers_store_stamps
-                .store(can_stamp, Ordering::Relaxed);
+            let members = membership.members.keys().copied();
+            let peers: Vec<_> = members.filter(|it| *it != consensus.node()).collect();
             let versions: Vec<_> = peers.iter().map(|it| self.monitor.version(*it)).collect();
             let window = advance(self.files.rollback_window(), &versions, step);
             let version_max = window.version_max(self.local.rollback_window_length(), is_forming);
-            let allowed =
-                common_version(versions.into_iter()).map(|common| common.min(version_max));
+            let common = common_version(versions.into_iter()).map(|it| it.min(version_max));
+            // Writes wait for the minimum, so a member that is down must not delay it. Only a
+            // supported release has a report.
+            let is_supported =
+                |node| node == consensus.node() || self.monitor.report(node).is_some();
+            let minimum = membership
+                .is_quorum(is_supported)
+                .then_some(ClusterVersion::MINIMUM);
+            let allowed = common.max(minimum);
             if let Some(version) = allowed.filter(|version| *version > current()) {
-                if version > ClusterVersion::IMMEDIATE_MAX && !window.is_new_cluster {
+                if version > ClusterVersion::PREVIOUS && !window.is_new_cluster {
                     let revision = consensus.store().revision();
                     tracing::info!(%revision, "the rollback window has ended");
                 }
                 tracing::info!(%version, "raising the cluster version");
                 consensus.propose_cluster_version(version).await;
             }
-            if can_stamp && current() >= ClusterVersion::V5 && !is_stamping() {
+            if current() >= ClusterVersion::MINIMUM && !is_stamping() {
                 // The history of times starts with this entry, even if the cluster is idle.
                 let _retried = consensus.propose(Vec::new(), None).await;
             }
             self.record_window(window).await;
-            sleep(interval).await;
+            if current() < ClusterVersion::MINIMUM {
+                sleep(SHORT_POLL).await;
+            } else {
+                sleep(interval).await;
+            }
         }
         self.files.history.lock().rollback_window = None;
     }

@@ -76,7 +76,7 @@ impl IndexBudget {
                     "the key index exceeds its memory budget; give this node more memory, or delete keys and compact"
                 );
             }
-            let is_out_of_memory = guard.update_fitness(role, policy.is_full, usage.bytes);
+            let is_out_of_memory = guard.update_fitness(role, policy.is_full);
             guard.update_peak(&usage).await;
             let stops_writes = policy.is_full
                 && match role {

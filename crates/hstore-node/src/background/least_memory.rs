@@ -31,7 +31,7 @@ impl LeastMemory {
         loop {
             consensus.timing().tick(INTERVAL).await;
             // A new leader first applies its predecessors' entries, which may change the limit.
-            if store.cluster_version() < ClusterVersion::LIMITS
+            if store.cluster_version() < ClusterVersion::MINIMUM
                 || self.renewer.leadership().is_none()
             {
                 continue;

@@ -48,8 +48,7 @@ impl LinkCheck {
         if membership.is_voter(self.consensus.node()) {
             targets.extend(membership.members.keys().filter(|peer| {
                 let report = self.monitor.report(**peer);
-                report
-                    .is_some_and(|it| membership.is_voter(**peer) || it.is_caught_up == Some(false))
+                report.is_some_and(|it| membership.is_voter(**peer) || !it.is_caught_up)
             }));
         }
         targets
@@ -58,10 +57,7 @@ impl LinkCheck {
     /// Returns whether a test could only add to the queue of a thin link. No failover relies on a
     /// peer that is behind, so only its leader tests it, and only if it receives nothing.
     async fn is_catching_up(&self, peer: NodeId) -> bool {
-        let is_behind = self
-            .monitor
-            .report(peer)
-            .is_some_and(|it| it.is_caught_up == Some(false));
+        let is_behind = self.monitor.report(peer).is_some_and(|it| !it.is_caught_up);
         if !is_behind || self.monitor.faulty_links().contains_key(&peer) {
             return false;
         }

@@ -41,6 +41,7 @@ impl Probes {
                 self.consensus.cluster_clock().set_voters(&state.membership);
                 let targets = targets(self.consensus.node(), &state);
                 self.monitor.track(&targets);
+                self.prober.rpc.directory().retain_outdated(&targets);
                 update_fitness(&self.consensus, &self.monitor);
                 self.consensus
                     .compare_sync_times(&state.membership, &self.monitor, &mut sync_time);
@@ -71,10 +72,8 @@ impl Probes {
         let clock = self.consensus.cluster_clock();
         let sent_us = clock.steady_us();
         let result = self.prober.probe(peer).await;
-        match result.as_ref().map(|it| it.clock) {
-            Ok(Some(reading)) => clock.record(peer, sent_us, reading),
-            Ok(None) => self.prober.read_clock_from_status(peer).await,
-            Err(_) => {}
+        if let Ok(report) = &result {
+            clock.record(peer, sent_us, report.clock);
         }
         (peer, sent, result)
     }
@@ -91,7 +90,7 @@ impl Probes {
             result => result.map_err(|error| error.to_string()),
         };
         if let Ok(report) = &result {
-            if report.space.is_some_and(|space| space.is_short) {
+            if report.space.is_short {
                 self.capacity.changed.notify_one();
             }
             let is_adaptive = !report.needs_full_timeout;

@@ -89,10 +89,11 @@ impl Quota {
     /// A peer may have found room and cleared its alarm since its last report.
     async fn is_outdated(&self, change: AlarmChange) -> bool {
         match change {
-            AlarmChange::Raise(Alarm { node, .. }) if node != self.consensus.node() => {
-                let space = self.prober.probe(node).await.ok().and_then(|it| it.space);
-                !space.is_some_and(|space| space.is_short)
-            }
+            AlarmChange::Raise(Alarm { node, .. }) if node != self.consensus.node() => !self
+                .prober
+                .probe(node)
+                .await
+                .is_ok_and(|it| it.space.is_short),
             _ => false,
         }
     }
@@ -107,7 +108,6 @@ impl Quota {
         }
         let notices = self.consensus.store().notices();
         let membership = consensus.membership();
-        let leader = consensus.leader();
         let mut own_quota = self.check_quota();
         if self.local.config.is_replica && !membership.is_voter(me) {
             // It may be late to compact, which must not stop the voters' writes.
@@ -118,7 +118,7 @@ impl Quota {
         if self.capacity.is_index_full.load(Ordering::Relaxed) {
             own_quota = Verdict::Raise;
         }
-        let leads = leader == Some(me);
+        let leads = consensus.leads_quorum();
         let space = |node| {
             if node == me {
                 PeerSpace::Reported(own_space)
@@ -135,9 +135,6 @@ impl Quota {
                     PeerSpace::Unreachable
                 }
             })
-        } else if leader.map(space) == Some(PeerSpace::Unreported) {
-            // A leader of an earlier release relies on each voter to raise its own alarm.
-            Verdict::Raise
         } else {
             Verdict::Keep
         };
@@ -214,8 +211,7 @@ impl Quota {
 fn decide(space: PeerSpace, quota: Option<Verdict>, disks: Verdict) -> Verdict {
     match space {
         PeerSpace::Unreachable => Verdict::Clear,
-        // An earlier release would raise its alarm again.
-        PeerSpace::Unknown | PeerSpace::Unreported => Verdict::Keep,
+        PeerSpace::Unknown => Verdict::Keep,
         // Rejecting writes does not help a member that receives none.
         PeerSpace::Reported(space) if space.is_full => disks.min(Verdict::Keep),
         PeerSpace::Reported(space) if space.is_short => {
@@ -232,7 +228,7 @@ fn disk_verdict(configs: &[BTreeSet<NodeId>], space: impl Fn(NodeId) -> PeerSpac
         PeerSpace::Reported(space) if space.is_short || space.is_full => Verdict::Raise,
         PeerSpace::Unreachable => Verdict::Raise,
         PeerSpace::Unknown => Verdict::Keep,
-        PeerSpace::Reported(_) | PeerSpace::Unreported => Verdict::Clear,
+        PeerSpace::Reported(_) => Verdict::Clear,
     };
     let of_majority = |voters: &BTreeSet<NodeId>| {
         let mut verdicts: Vec<Verdict> = voters.iter().map(of_voter).collect();
@@ -252,13 +248,11 @@ mod tests {
     use super::*;
     use crate::peer::SpaceReport;
 
-    /// `r` has room, `s` is short, `q` is short and over its quota, `f` is full, `d` is down, and
-    /// `o` runs an old release.
+    /// `r` has room, `s` is short, `q` is short and over its quota, `f` is full, and `d` is down.
     fn space(letter: u8) -> PeerSpace {
         match letter {
             b'?' => PeerSpace::Unknown,
             b'd' => PeerSpace::Unreachable,
-            b'o' => PeerSpace::Unreported,
             _ => PeerSpace::Reported(SpaceReport {
                 is_short: matches!(letter, b's' | b'q'),
                 is_full: letter == b'f',
@@ -280,14 +274,13 @@ mod tests {
         // The verdict is that on the first voter.
         let table = [
             ("srr", Clear),
-            ("sro", Clear),
             ("srd", Raise),
             ("srf", Raise),
             ("sr?", Keep),
             ("ssrr", Raise),
             ("ssrrr", Clear),
             ("qrr", Keep),
-            ("orr", Keep),
+            ("?rr", Keep),
             ("drr", Clear),
             ("frr", Clear),
             ("frd", Keep),

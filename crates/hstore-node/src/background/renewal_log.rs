@@ -14,9 +14,6 @@ use crate::error::NodeError;
 use crate::lease::{Backlog, Renewer};
 use crate::raft::{Consensus, STAMP_INTERVAL};
 
-/// The cluster version that introduced unlogged renewals.
-const VERSION: ClusterVersion = ClusterVersion(2);
-
 /// How long a renewal stays unlogged. A lease's window ends at least a second before the lease, so
 /// a command this recent has closed every lease that is due.
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +40,7 @@ impl RenewalLog {
     /// Returns the time until the leader needs [`RenewalLog::write`]. Even without renewals, regular
     /// commands close abandoned leases, so that a takeover does not extend them.
     pub(super) fn time_until_due(&self) -> Duration {
-        if self.consensus.store().cluster_version() < VERSION {
+        if self.consensus.store().cluster_version() < ClusterVersion::MINIMUM {
             return Duration::MAX;
         }
         if self.taken_over.is_none() || self.taken_over != self.renewer.leadership() {
@@ -60,7 +57,7 @@ impl RenewalLog {
     /// Takes over the leases, or logs the renewals unless that was just done. Returns whether it
     /// appended an entry.
     pub(super) async fn write(&mut self) -> Result<bool, NodeError> {
-        if self.consensus.store().cluster_version() < VERSION {
+        if self.consensus.store().cluster_version() < ClusterVersion::MINIMUM {
             return Ok(false);
         }
         let consensus = &self.consensus;

@@ -53,7 +53,7 @@ impl SlowLinkCheck {
     fn lagging_members(&self) -> BTreeMap<NodeId, u64> {
         let is_behind = |node: &NodeId| {
             let report = self.monitor.report(*node);
-            self.consensus.is_leader() && report.is_some_and(|it| it.is_caught_up == Some(false))
+            self.consensus.is_leader() && report.is_some_and(|it| !it.is_caught_up)
         };
         let members = self.consensus.membership().members.into_keys();
         members

@@ -114,15 +114,12 @@ impl<'a> MemoryGuard<'a> {
 
     /// Keeps a small voter from leading and from running out of memory. Returns whether it refuses
     /// entries and snapshots.
-    pub(super) fn update_fitness(&self, role: Role, is_full: bool, own_bytes: usize) -> bool {
+    pub(super) fn update_fitness(&self, role: Role, is_full: bool) -> bool {
         let is_too_large =
             |bytes| bytes / REFUSAL_PERCENT > self.local.config.index_bytes_max / 100;
         let is_small = matches!(role, Role::Small { .. });
         let was_out = self.consensus.is_out_of_memory();
-        // A leader of release 0.4.0 reports no size, so the voter can only watch its own index.
-        let expected_bytes =
-            |leader: Report| leader.index_peak_bytes.map_or(own_bytes, |it| it as usize);
-        let expected_bytes = self.leader_report().map(expected_bytes);
+        let expected_bytes = self.leader_report().map(|it| it.index_peak_bytes as usize);
         let is_out = is_small && expected_bytes.map_or(was_out, is_too_large);
         let fitness = &self.consensus.fitness;
         fitness

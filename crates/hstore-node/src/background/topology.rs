@@ -30,7 +30,7 @@ impl TopologyPublisher {
             };
             let has_quorum = self.local.leader_state.borrow().quorum;
             if has_quorum
-                && self.consensus.store().cluster_version() >= ClusterVersion::V5
+                && self.consensus.store().cluster_version() >= ClusterVersion::MINIMUM
                 && self
                     .consensus
                     .recorded_member(self.consensus.node())

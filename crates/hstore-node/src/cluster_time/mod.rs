@@ -22,7 +22,6 @@ use tokio::time::Instant;
 
 use self::agreement::{Offset, agree};
 pub(crate) use self::reading::ClockReading;
-pub use self::reading::add_clock_to_note;
 use crate::env::WallClock;
 use crate::sync::Mutex;
 

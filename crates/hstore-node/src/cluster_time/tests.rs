@@ -97,12 +97,3 @@ async fn learner_adopts_the_agreed_time_of_a_leader_with_a_wrong_clock() {
     node.hear(2, 60, Some(-60));
     assert_eq!(node.stamp(), (0, TimeStatus::Agreed));
 }
-
-#[test]
-fn clock_in_a_note_is_current_however_old_the_note_is() {
-    let mut note = b"\x08\x01".to_vec();
-    let seconds = Duration::from_secs;
-    add_clock_to_note(&mut note, seconds(1000), seconds(10));
-    let reading = ClockReading::from_note(&note, seconds(15)).unwrap();
-    assert_eq!(reading.clock_us, 1_005_000_000);
-}

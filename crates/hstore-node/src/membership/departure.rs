@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::leader::Members;
 use super::successor::Reason;
-use crate::peer::wire::decode_report;
 use crate::peer::{CallError, Rejection, kind};
 use crate::raft::Quorum as _;
 
@@ -32,9 +31,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the voters are polled again for an operator's request, and for a repair.
 const REQUEST_RETRY: Duration = Duration::from_secs(1);
 const REPAIR_RETRY: Duration = Duration::from_secs(20);
-
-/// Release 0.2.0 announces standby with this protobuf field at the end of its status note.
-pub(crate) const STANDBY_NOTE: &[u8] = &[0xe8, 0x7f, 1];
 
 /// The kind of a departure.
 #[derive(Clone, Copy)]
@@ -219,16 +215,16 @@ impl Members {
         poll.permits(departure)
     }
 
-    /// Returns a voter's membership if it is in service. That of an earlier release is empty.
+    /// Returns a voter's membership if it is in service.
     async fn ask(&self, node: NodeId) -> Result<Option<Membership>, CallError> {
         let deadline = Instant::now() + POLL_TIMEOUT;
-        let call = |kind| self.rpc.call(node, kind, Bytes::new(), deadline);
-        match call(kind::IN_SERVICE).await {
-            Ok(body) if !body.is_empty() => Ok(decode_membership(body).ok()),
-            Err(CallError::Rejected(it)) if it.code != ErrorCode::Unsupported => Ok(None),
-            Ok(_) | Err(CallError::Rejected(_)) => Ok(decode_report(&call(kind::STATUS).await?)
-                .filter(|it| it.leader.is_some() && !it.note.ends_with(STANDBY_NOTE))
-                .map(|_| Membership::default())),
+        match self
+            .rpc
+            .call(node, kind::IN_SERVICE, Bytes::new(), deadline)
+            .await
+        {
+            Ok(body) => Ok(decode_membership(body).ok()),
+            Err(CallError::Rejected(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }

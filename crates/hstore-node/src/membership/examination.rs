@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
-use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -67,20 +66,10 @@ impl Examiner {
             self.rpc
                 .call(node, kind, Bytes::new(), Instant::now() + limit)
         };
-        let test = async {
-            match call(kind::TEST_DISK, timing.with_sync(timing.disk_test)).await {
-                Ok(body) => Ok(decode_grade(&body)),
-                // An earlier release. Its responses to heartbeats show that its disk is not hung.
-                Err(CallError::Rejected(it)) if it.code == ErrorCode::Unsupported => {
-                    Ok(Some(Grade::Healthy))
-                }
-                Err(error) => Err(error),
-            }
-        };
-        try_join(call(kind::STATUS, timing.election), test)
-            .await
-            .ok()?
-            .1
+        let test = call(kind::TEST_DISK, timing.with_sync(timing.disk_test));
+        let responses = try_join(call(kind::STATUS, timing.election), test).await;
+        let (_status, grade) = responses.ok()?;
+        decode_grade(&grade)
     }
 
     async fn test_links(&self, node: NodeId, reason: Reason<'_>) -> Result<(), Unfit> {
@@ -93,12 +82,6 @@ impl Examiner {
             .await
         {
             Ok(body) if decode(&body) == Some(true) => Ok(()),
-            // An earlier release has only its probes, which are no reason to end a term.
-            Err(CallError::Rejected(it))
-                if it.code == ErrorCode::Unsupported && !reason.excludes_leader() =>
-            {
-                Ok(())
-            }
             Ok(_) | Err(CallError::Rejected(_)) => Err(Unfit::Links),
             Err(_) => Err(Unfit::Silent),
         }

@@ -139,9 +139,11 @@ impl Members {
 
     /// Removes a joining learner whose release cannot follow the log.
     async fn reject_outdated(&self, membership: &Membership, node: NodeId) -> Result<(), OpError> {
-        let required = self.consensus.store().cluster_version();
-        let supported = self.monitor.version(node);
-        if supported.is_none_or(|version| version >= required) {
+        let version = self.consensus.store().cluster_version();
+        let required = version.max(ClusterVersion::PREVIOUS);
+        let is_outdated = self.rpc.directory().check_release(node).is_err()
+            || self.monitor.version(node).is_some_and(|it| it < required);
+        if !is_outdated {
             return Ok(());
         }
         commit(self.consensus.remove(membership, node)).await?;
@@ -319,7 +321,6 @@ impl Members {
     /// Prevents a retried join from re-adding a removed node, even after a leader change.
     fn check_not_removed(&self, newest: &Membership, node: NodeId) -> Result<(), OpError> {
         let store = self.consensus.store();
-        let version = store.cluster_version();
         let notices = store.notices();
         let applied = self.consensus.applied();
         let applied = applied.borrow();
@@ -331,10 +332,7 @@ impl Members {
             return Err(OpError::Retry);
         }
         // The member was removed after it had obtained its reserved ID.
-        if version >= ClusterVersion::MEMBERSHIP
-            && notices.learners.contains(&node)
-            && !notices.expected.contains_key(&node)
-        {
+        if notices.learners.contains(&node) && !notices.expected.contains_key(&node) {
             return Err(NodeError::MemberRemoved(node).into());
         }
         Ok(())

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::membership::Member;
@@ -11,10 +10,8 @@ use hstore_core::peer_url::host_port;
 use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
-use crate::cluster_time::ClockReading;
-use crate::error::{Halt, NodeError};
+use crate::error::{AcceptError, Halt, NodeError};
 use crate::local_member::LocalMember;
-use crate::peer::wire::decode_report;
 use crate::peer::{CallError, Monitor, Report, RpcClient, decode, encode, kind};
 use crate::raft::Consensus;
 use crate::runtime::Shutdown;
@@ -30,35 +27,24 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    /// Probes the process at a member's recorded address.
+    /// Probes the process at a member's recorded address. Fails if its release is too old.
     pub(crate) async fn probe(&self, peer: NodeId) -> Result<Report, CallError> {
         let deadline = Instant::now() + self.consensus.timing().lease;
         let request = encode(&self.local.peer_address());
-        match self.rpc.call(peer, kind::PROBE, request, deadline).await {
-            Ok(body) => decode(&body).ok_or(CallError::Disconnected),
-            Err(CallError::Rejected(rejection)) if rejection.code == ErrorCode::Unsupported => {
-                // The peer predates probes. It sends none, so assume that the way back works.
-                self.monitor.record_inbound(peer);
-                Ok(Report {
-                    version: ClusterVersion::INITIAL.0,
-                    ..Report::default()
-                })
-            }
-            Err(error) => Err(error),
+        let response = self.rpc.call(peer, kind::PROBE, request, deadline).await;
+        let report = response.and_then(|it| decode::<Report>(&it).ok_or(CallError::Disconnected));
+        let is_outdated = match &report {
+            Ok(report) => report.version < ClusterVersion::PREVIOUS.0,
+            // The first release has no probes.
+            Err(CallError::Rejected(rejection)) => rejection.code == ErrorCode::Unsupported,
+            Err(_) => false,
+        };
+        self.rpc.directory().set_outdated(peer, is_outdated);
+        if is_outdated {
+            let reason = AcceptError::Outdated(peer).to_string();
+            return Err(CallError::Unreachable(reason));
         }
-    }
-
-    /// Measures the clock of a peer whose release does not report it in its response to a probe.
-    pub(crate) async fn read_clock_from_status(&self, peer: NodeId) {
-        let clock = self.consensus.cluster_clock();
-        let timing = self.consensus.timing();
-        let sent_us = clock.steady_us();
-        let deadline = Instant::now() + timing.probe_interval;
-        let response = self.rpc.call(peer, kind::STATUS, Bytes::new(), deadline);
-        let report = response.await.ok().as_ref().and_then(decode_report);
-        if let Some(reading) = report.and_then(|it| ClockReading::from_note(&it.note, it.uptime)) {
-            clock.record(peer, sent_us, reading);
-        }
+        report
     }
 
     /// Stops this node if another process responds as the same member.

@@ -7,7 +7,6 @@
 use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::injected_bugs::Bug;
-use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::leader::Members;
@@ -15,9 +14,6 @@ use crate::error::NodeError;
 use crate::memory_plan::MemoryPlan;
 use crate::peer::{Monitor, Report};
 use crate::raft::Consensus;
-
-/// The maximum lag of a member whose release does not report whether it has caught up.
-const UNREPORTED_LAG_MAX: u64 = 128;
 
 impl Members {
     /// Returns whether this node has caught up.
@@ -62,44 +58,10 @@ impl Members {
 
 /// Returns whether a peer responds to this leader, has caught up and supports the cluster version.
 pub(super) fn is_ready(consensus: &Consensus, monitor: &Monitor, node: NodeId) -> bool {
-    let report = monitor.report(node);
-    let lag = consensus.replication_lag(node);
     let version = consensus.store().cluster_version();
-    consensus.is_responsive(node) && reports_ready(report.as_ref(), lag, version)
-}
-
-/// `lag` is `None` until the peer has acknowledged an entry to this leader.
-fn reports_ready(report: Option<&Report>, lag: Option<u64>, version: ClusterVersion) -> bool {
-    report.zip(lag).is_some_and(|(report, lag)| {
-        report.version >= version.0 && report.is_caught_up.unwrap_or(lag <= UNREPORTED_LAG_MAX)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn readiness_follows_the_report_and_not_the_number_of_entries() {
-        for (version, is_caught_up, lag, expected) in [
-            (4, Some(true), Some(5_000), true),
-            (4, Some(false), Some(1), false),
-            (4, Some(true), None, false),
-            (3, Some(true), Some(0), false),
-            (4, None, Some(128), true),
-            (4, None, Some(129), false),
-        ] {
-            let report = Report {
-                version,
-                is_caught_up,
-                ..Report::default()
-            };
-            assert_eq!(
-                reports_ready(Some(&report), lag, ClusterVersion(4)),
-                expected,
-                "{report:?} {lag:?}"
-            );
-        }
-        assert!(!reports_ready(None, Some(0), ClusterVersion(4)));
-    }
+    let is_current = |report: Report| report.is_caught_up && report.version >= version.0;
+    consensus.is_responsive(node)
+        // The lag is unknown until the peer has acknowledged an entry to this leader.
+        && consensus.replication_lag(node).is_some()
+        && monitor.report(node).is_some_and(is_current)
 }

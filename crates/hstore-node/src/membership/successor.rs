@@ -63,7 +63,7 @@ enum Reach {
     Minority,
     /// The candidate has no current report.
     Unreported,
-    /// It depends on a node that reports no links: a new, leaving or unhealthy one, or an old release.
+    /// It depends on a node that reports no links: a new, leaving or unhealthy one.
     PossibleQuorum,
     Quorum,
 }

@@ -7,7 +7,6 @@ use hstore_core::auth::Principal;
 use hstore_core::command::Command;
 use hstore_core::machine::Machine;
 use hstore_core::outcome::{LeaseReply, Outcome, Reply};
-use hstore_core::version::ClusterVersion;
 use hstore_storage::store::{LeaseEnd, Store};
 use tokio::time::Instant;
 
@@ -30,32 +29,12 @@ impl Node {
         let renewed = shared.renewals.renew(principal.clone(), lease, deadline);
         let Some((revision, ttl)) = renewed.await else {
             // Boxed to keep the future small for the common case.
-            return Box::pin(self.log_renewal(principal, lease, deadline)).await;
+            let command = Command::RenewLease { lease };
+            return Box::pin(shared.propose_as(principal, command, deadline)).await;
         };
         shared.check_alive()?;
         let result = Ok(Reply::Lease(LeaseReply::Renewed { ttl }));
         Ok((shared.header(revision), Outcome::new(revision, result)))
-    }
-
-    async fn log_renewal(
-        &self,
-        principal: &Principal,
-        lease: i64,
-        deadline: Instant,
-    ) -> Result<(Header, Outcome), NodeError> {
-        let store = self.shared.store();
-        let check = || store.check_renewal(&store.auth(), principal, lease);
-        // The state machine checks the keys only from this version on.
-        if store.cluster_version() < ClusterVersion::CREDENTIALS && check().is_err() {
-            self.caught_up(deadline).await?;
-            if let Err(refusal) = check() {
-                let revision = store.revision();
-                let outcome = Outcome::new(revision, Err(refusal.into()));
-                return Ok((self.shared.header(revision), outcome));
-            }
-        }
-        let command = Command::RenewLease { lease };
-        self.shared.propose_as(principal, command, deadline).await
     }
 
     /// Stops or resumes this node's lease clock. Pause it while no client can renew a lease.

@@ -13,7 +13,6 @@ use hstore_core::membership::Member;
 use hstore_core::settings::{ChangeSettings, NodeType, SettingChange, SettingValue};
 use tokio::time::{Instant, sleep};
 
-use crate::damage::REPLACEMENTS_PER_DAY;
 use crate::error::{Halt, NodeError, StopReason};
 use crate::identity::Identity;
 use crate::membership::op::LeaderOp;
@@ -101,7 +100,7 @@ async fn current_limit(shared: &Shared) -> Result<u32, NodeError> {
         .probe(leader)
         .await
         .or(Err(NodeError::NoQuorum))?;
-    Ok(report.replacements_per_day.unwrap_or(REPLACEMENTS_PER_DAY))
+    Ok(report.replacements_per_day)
 }
 
 async fn add_successor(

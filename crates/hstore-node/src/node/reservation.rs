@@ -12,7 +12,6 @@ use hstore_core::membership::Membership;
 use hstore_core::outcome::Reply;
 use hstore_core::peer_url::{host_port, is_url};
 use hstore_core::topology::{Topology, Urls};
-use hstore_core::version::ClusterVersion;
 use tokio::time::Instant;
 
 use super::Node;
@@ -75,9 +74,7 @@ impl Node {
         urls: &[String],
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        self.shared
-            .wait_for_cluster_version(ClusterVersion::V5, deadline)
-            .await?;
+        self.caught_up(deadline).await?;
         urls.iter().try_for_each(|url| self.check_unused(node, url))
     }
 
@@ -135,7 +132,7 @@ impl Node {
         peer_address: &str,
         deadline: Instant,
     ) -> Result<Allocation, NodeError> {
-        self.catch_up_for(peer_address, deadline).await?;
+        self.caught_up(deadline).await?;
         let learner = self.replaces_learner(name, peer_address);
         let mut reserved = None;
         if learner || is_url(peer_address) {
@@ -175,7 +172,7 @@ impl Node {
         address: &str,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        self.catch_up_for(address, deadline).await?;
+        self.caught_up(deadline).await?;
         self.check_unused(node, address)
     }
 
@@ -189,18 +186,6 @@ impl Node {
             }
         }
         Ok(())
-    }
-
-    /// Catches up, and fails if a member's release could not dial `address`.
-    async fn catch_up_for(&self, address: &str, deadline: Instant) -> Result<(), NodeError> {
-        let version = if is_url(address) {
-            ClusterVersion::MEMBERSHIP
-        } else {
-            ClusterVersion::INITIAL
-        };
-        self.shared
-            .wait_for_cluster_version(version, deadline)
-            .await
     }
 
     /// Changes the address of the reservation of `node`, or else makes a new one.

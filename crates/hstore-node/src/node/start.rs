@@ -270,5 +270,5 @@ fn founds_new_cluster(identity: &Identity, storage: &Storage) -> bool {
     let is_founding = identity.stage == Stage::Founding
         || identity.stage == Stage::Member && storage.has_never_voted();
     // A restore or a recovery must not end the window of its data.
-    is_founding && storage.cluster_version() < ClusterVersion::IMMEDIATE_MAX
+    is_founding && storage.cluster_version() < ClusterVersion::PREVIOUS
 }

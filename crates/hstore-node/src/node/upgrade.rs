@@ -5,7 +5,6 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::error::NodeError;
-use crate::propose::require_cluster_version;
 use crate::shared::upgrade::{UpgradeOp, UpgradeStatus};
 
 impl Node {
@@ -14,7 +13,7 @@ impl Node {
         self.shared.store().cluster_version()
     }
 
-    /// Like [`Node::require_cluster_version`], but waits briefly for a new cluster to reach it.
+    /// Fails unless the cluster has reached `version`. Waits briefly for a new cluster to do so.
     pub async fn await_cluster_version(
         &self,
         version: ClusterVersion,
@@ -26,11 +25,6 @@ impl Node {
         self.shared
             .wait_for_cluster_version(version, deadline)
             .await
-    }
-
-    /// Fails unless the cluster has reached `version`.
-    pub fn require_cluster_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
-        require_cluster_version(self.shared.store(), version)
     }
 
     /// Reads the state of the cluster's upgrade linearizably.

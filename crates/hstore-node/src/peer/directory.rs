@@ -5,8 +5,10 @@
 //! - A member that this node does not know yet may replicate to it (Raft thesis, section 4.1: a
 //!   server accepts leaders outside its own configuration). A removed member may not.
 //! - A peer that uses a member's ID with a different data directory is always rejected.
+//! - A peer whose latest probe shows a release before the previous one only receives probes and
+//!   requests for its status. The handshake names no release, so it is admitted until then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +61,8 @@ struct State {
     topology: Arc<Topology>,
     /// The address at which each member with several last accepted a connection.
     working: BTreeMap<NodeId, String>,
+    /// The peers that run a release before the previous one.
+    outdated: BTreeSet<NodeId>,
 }
 
 /// Another address at which a member may be listening.
@@ -233,6 +237,29 @@ impl Directory {
         self.generation.send_modify(|count| *count += 1);
     }
 
+    /// Records what the latest probe of a peer has shown about its release.
+    pub(crate) fn set_outdated(&self, node: NodeId, is_outdated: bool) {
+        if !is_outdated {
+            self.state.lock().outdated.remove(&node);
+        } else if self.state.lock().outdated.insert(node) {
+            tracing::error!("{}", AcceptError::Outdated(node));
+            self.generation.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Forgets the releases of the peers that are no longer probed, whose upgrade would go unnoticed.
+    pub(crate) fn retain_outdated(&self, probed: &BTreeSet<NodeId>) {
+        self.state.lock().outdated.retain(|it| probed.contains(it));
+    }
+
+    /// Fails if a peer runs a release before the previous one.
+    pub(crate) fn check_release(&self, node: NodeId) -> Result<(), AcceptError> {
+        if self.state.lock().outdated.contains(&node) {
+            return Err(AcceptError::Outdated(node));
+        }
+        Ok(())
+    }
+
     /// Waits until a connected peer would no longer be admitted.
     pub(crate) async fn admission_revoked(&self, hello: &Hello) {
         let mut changes = self.generation.subscribe();
@@ -245,6 +272,12 @@ impl Directory {
 
     /// Connects to a peer. Stops this node if the peer reports that this node was removed.
     pub(crate) async fn connect(&self, to: NodeId, class: Class) -> Result<Duplex, TransportError> {
+        if class != Class::Control
+            && let Err(error) = self.check_release(to)
+        {
+            let reason = error.to_string();
+            return Err(TransportError::Unreachable { reason });
+        }
         let addresses = self.state.lock().addresses_of(to);
         if let [only] = &addresses[..] {
             return self.connect_at(to, only.clone(), class).await;
@@ -359,6 +392,7 @@ impl Directory {
                 wanted: hello.to,
             });
         }
+        self.check_release(hello.from)?;
         let state = self.state.lock();
         // The latest and the applied membership are updated separately, in either order. A peer
         // that is in either one has not been removed.

@@ -26,6 +26,9 @@ pub(crate) const MESH_VOTERS_MAX: usize = 9;
 const STALLED_ROUND_TRIPS: u32 = 30;
 
 /// The response to a probe.
+///
+/// The `required` fields are sent even if they are zero, and `stores_stamps` is always true. The
+/// previous release would otherwise take this node for a still earlier one.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Report {
     /// The highest cluster version that the node supports.
@@ -46,12 +49,11 @@ pub(crate) struct Report {
     /// Whether it has explicit timing or a starved host, and must not be replaced early.
     #[prost(bool, tag = "10")]
     pub(crate) needs_full_timeout: bool,
-    /// Absent before release 0.3.0.
-    #[prost(message, optional, tag = "20")]
-    pub(crate) space: Option<SpaceReport>,
-    /// The cluster's limit, for a member that cannot read its own settings. Absent before 0.3.0.
-    #[prost(uint32, optional, tag = "21")]
-    pub(crate) replacements_per_day: Option<u32>,
+    #[prost(message, required, tag = "20")]
+    pub(crate) space: SpaceReport,
+    /// The cluster's limit, for a member that cannot read its own settings.
+    #[prost(uint32, required, tag = "21")]
+    pub(crate) replacements_per_day: u32,
     /// The size of its memory, or 0 if it does not know.
     #[prost(uint64, tag = "30")]
     pub(crate) memory_bytes: u64,
@@ -61,21 +63,20 @@ pub(crate) struct Report {
     /// Its applied index, which is 0 until it has its first copy of the data.
     #[prost(uint64, tag = "32")]
     pub(crate) applied: u64,
-    /// See `membership::readiness`. Absent before release 0.4.0.
-    #[prost(bool, optional, tag = "33")]
-    pub(crate) is_caught_up: Option<bool>,
-    /// Not every build of cluster version 5 does.
+    /// See `membership::readiness`.
+    #[prost(bool, required, tag = "33")]
+    pub(crate) is_caught_up: bool,
     #[prost(bool, tag = "34")]
     pub(crate) stores_stamps: bool,
-    /// Absent before release 0.5.0, and once the window has ended.
+    /// Absent once the window has ended.
     #[prost(message, optional, tag = "35")]
     pub(crate) rollback_window: Option<RollbackWindow>,
     /// The peers that respond to its probes, but fail its test of the link.
     #[prost(uint64, repeated, tag = "36")]
     pub(crate) faulty_links: Vec<u64>,
-    /// The largest key index that its snapshot and log lead through. Absent before release 0.5.0.
-    #[prost(uint64, optional, tag = "37")]
-    pub(crate) index_peak_bytes: Option<u64>,
+    /// The largest key index that its snapshot and log lead through.
+    #[prost(uint64, required, tag = "37")]
+    pub(crate) index_peak_bytes: u64,
     /// Whether its entries or forwarded writes have just stalled, so that its peers test their links.
     #[prost(bool, tag = "38")]
     pub(crate) has_stalled: bool,
@@ -85,9 +86,8 @@ pub(crate) struct Report {
     /// Whether it leads, but its entries reach no majority.
     #[prost(bool, tag = "40")]
     pub(crate) cannot_commit: bool,
-    /// Absent before release 0.5.0.
-    #[prost(message, optional, tag = "41")]
-    pub(crate) clock: Option<ClockReading>,
+    #[prost(message, required, tag = "41")]
+    pub(crate) clock: ClockReading,
     /// Absent before release 0.6.0.
     #[prost(message, optional, tag = "42")]
     pub(crate) syncs: Option<SyncReport>,
@@ -125,8 +125,6 @@ pub(crate) enum PeerSpace {
     /// The member has not responded yet, or is not probed.
     Unknown,
     Unreachable,
-    /// The member runs a release that does not report it.
-    Unreported,
     Reported(SpaceReport),
 }
 
@@ -240,9 +238,7 @@ impl Monitor {
                 if report.has_stalled {
                     self.demand.stalled.notify_one();
                 }
-                peer.space = report
-                    .space
-                    .map_or(PeerSpace::Unreported, PeerSpace::Reported);
+                peer.space = PeerSpace::Reported(report.space);
                 Streak::extend(&mut peer.outbound, self.timeout);
                 peer.round_trips = [peer.round_trips[1], sent.elapsed()];
             }

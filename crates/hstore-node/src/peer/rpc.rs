@@ -113,6 +113,10 @@ impl RpcClient {
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, CallError> {
+        if !matches!(kind, kind::PROBE | kind::STATUS) {
+            let checked = self.directory.check_release(to);
+            checked.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        }
         let (responder, response) = oneshot::channel();
         let channel = self.channel(to);
         let started_at = Instant::now();

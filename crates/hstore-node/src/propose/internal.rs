@@ -42,7 +42,7 @@ pub(crate) fn require_cluster_version(
     if current >= version {
         return Ok(());
     }
-    let remedy = if version > ClusterVersion::IMMEDIATE_MAX {
+    let remedy = if version > ClusterVersion::PREVIOUS {
         "upgrade every member, and end the rollback window with hstore-server upgrade finish"
     } else {
         "upgrade every member first"

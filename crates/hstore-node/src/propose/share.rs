@@ -64,7 +64,7 @@ impl Share {
         }
     }
 
-    /// Returns the share that a peer stated. Earlier releases state none.
+    /// Returns the share that a peer stated. A proposal without a cost counts by its size.
     pub(super) fn forwarded(client: ClientId, cost: u64, bytes: usize) -> Share {
         let cost = match cost {
             0 => PROPOSAL_COST + bytes as u64,

@@ -1,13 +1,11 @@
 //! Reads the log for continuous backup.
 //!
-//! Invariant: only applied entries are handed out, and never with the trust document. From cluster
-//! version 3 on, they have no signing key either. An earlier release would take that for another
-//! history.
+//! Invariant: only applied entries are handed out, and never with the trust document or a signing
+//! key.
 
 use std::io;
 
 use hstore_core::id::{LeaseTime, LogIndex};
-use hstore_core::version::ClusterVersion;
 use hstore_storage::wal::LogEntry;
 use tokio::time::Instant;
 
@@ -50,15 +48,12 @@ impl Consensus {
         }
         let count = applied.index.0 - from.0 + 1;
         let entries = self.log.read_if_present(from.0, count).await?;
-        let hides_keys = self.store.cluster_version() >= ClusterVersion::CREDENTIALS;
         let convert = |LogEntry {
                            id,
                            payload: logged,
                        }| {
-            let (mut payload, lease_time) = codec::without_trust(logged.clone());
-            if hides_keys {
-                payload = codec::without_signing_keys(payload);
-            }
+            let (payload, lease_time) = codec::without_trust(logged.clone());
+            let payload = codec::without_signing_keys(payload);
             CommittedEntry {
                 is_redacted: payload != logged,
                 entry: LogEntry { id, payload },

@@ -1,7 +1,7 @@
 //! The handle through which the node proposes entries and observes its Raft replica.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,8 +77,6 @@ pub(crate) struct Consensus {
     pub(super) timeline: Timeline,
     pub(super) clock: LeaseClock,
     pub(super) cluster_clock: Arc<ClusterClock>,
-    /// Whether every other member has reported that it can store stamps.
-    pub(crate) peers_store_stamps: Arc<AtomicBool>,
     pub(super) contact: Arc<Mutex<Contact>>,
     pub(super) disk: Arc<DiskHealth>,
     pub(crate) fitness: Arc<Fitness>,
@@ -314,26 +312,23 @@ impl Consensus {
         }
     }
 
-    /// Returns the time for an entry, once every member can apply an entry that has one.
+    /// Returns the time for an entry, if the cluster version has times.
     fn wall_time(&self) -> Option<WallTime> {
         let version = self.store.cluster_version();
-        let has_status = version >= ClusterVersion::CLUSTER_TIME;
-        let is_supported = has_status
-            || self.store.stamp_clock().is_some()
-            || version >= ClusterVersion::V5 && self.peers_store_stamps.load(Ordering::Relaxed);
-        if !is_supported {
+        if version < ClusterVersion::MINIMUM {
             return None;
         }
-        let (ms, status) = self.cluster_clock().stamp();
-        if has_status {
+        let (mut ms, status) = self.cluster_clock.stamp();
+        if version >= ClusterVersion::CLUSTER_TIME {
             let status = Some(status);
             return Some(WallTime { ms, status });
         }
-        // Without a status, a time in the future would stay until the rollback window ends.
+        // Without a status, a time in the future would stay until the version rises.
         let last_ms = self.store.stamp_clock().map(|it| it.now_ms);
         let is_guess = status == TimeStatus::Uncertain && !self.cluster_clock.now().is_known;
-        let cautious_ms = is_guess.then(|| self.cluster_clock.earliest_ms().or(last_ms));
-        let ms = cautious_ms.flatten().filter(|it| *it > 0).unwrap_or(ms);
+        if is_guess && let Some(earliest @ 1..) = self.cluster_clock.earliest_ms().or(last_ms) {
+            ms = earliest;
+        }
         Some(WallTime { ms, status: None })
     }
 

@@ -31,7 +31,9 @@ impl Consensus {
             // Reads on every node may wait for this node's sync.
             && !self.disk.is_unhealthy()
             && !self.disk.admission.is_limited()
-            && self.store.cluster_version() >= ClusterVersion::V5
+            // A release that cannot apply this version would read without waiting for the entry.
+            // Its probe may not have been seen yet.
+            && self.store.cluster_version() >= ClusterVersion::MINIMUM
             && self.settings.borrow().options().get(FOLLOWER_COMMIT) != Some("off")
             && can_commit(&self.raft.server_metrics().borrow_watched().membership_config, [self.node, leader])
     }

@@ -113,7 +113,6 @@ impl ConsensusBuilder<'_> {
             timeline,
             clock,
             cluster_clock,
-            peers_store_stamps: Arc::default(),
             contact: Arc::default(),
             disk: Arc::default(),
             fitness: Arc::default(),

@@ -159,7 +159,7 @@ impl FastFailover {
         };
         let ping = self.rpc.call(leader, kind::PING, Bytes::new(), deadline);
         tokio::select! {
-            // A response comes first. Earlier releases reject the request, which serves as well.
+            // A response comes first. A rejection shows as well that the leader runs.
             biased;
             Ok(_) | Err(CallError::Rejected(_)) = ping => {
                 consensus.record_delay(leader, sent_at.elapsed());

@@ -26,9 +26,6 @@ use crate::peer::{RpcClient, decode, encode, kind};
 use crate::raft::{Consensus, ReadIndex, View};
 use crate::sync::Mutex;
 
-/// The first version whose nodes can be witnesses for their leader.
-const LEADER_WITNESSES_SINCE: ClusterVersion = ClusterVersion(2);
-
 /// Added to twice the expected time, after which the witnesses are late.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
 
@@ -70,8 +67,7 @@ impl Confirmer {
                 .ok()?
         };
         let view = timeout_at(deadline, self.consensus.view()).await.ok()??;
-        if view.index.is_none() || self.consensus.store().cluster_version() < LEADER_WITNESSES_SINCE
-        {
+        if view.index.is_none() {
             return Box::pin(fallback()).await;
         }
         if view.is_quorum(&[view.leader.node]) {
@@ -113,9 +109,11 @@ impl Confirmer {
                 ))
             }
         };
+        // Below this version, the leader may be of a release that does not know witnesses, and that
+        // no probe has exposed yet.
         let needs_witnesses = |view: &View| {
             !view.is_quorum(&[self.consensus.node(), leader])
-                && self.consensus.store().cluster_version() >= ClusterVersion::V5
+                && self.consensus.store().cluster_version() >= ClusterVersion::MINIMUM
         };
         let Some(view) = view.filter(needs_witnesses) else {
             return call(&[]).await;

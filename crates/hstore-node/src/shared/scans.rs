@@ -8,26 +8,20 @@
 use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::command::{Command, Compare, Proposal};
-use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::machine::{RECORD_BYTES, SCANNED_BYTES_MAX};
 use hstore_core::outcome::{Outcome, Refusal, Reply};
 use hstore_core::prepared::{PreparedTxn, Verified};
 use hstore_core::range::Range;
-use hstore_core::version::ClusterVersion;
 use hstore_storage::store::{KeyCounts, PageRequest, ResponseBudget as _, Store};
 use tokio::time::Instant;
 
 use super::Shared;
 use crate::error::NodeError;
-use crate::memory_plan::MEMORY_BYTES_MIN;
 use crate::status::Consistency;
 
 /// The number of keys that a transaction compares or reads in the state machine.
 const INLINE_KEYS_MAX: u64 = 1024;
-
-/// Earlier releases hold all tombstones of a delete in memory, and need this much for each.
-const UNSTREAMED_DELETE_BYTES: u64 = 1024;
 
 /// A comparison returns to the queue of the read pool after each page.
 pub(super) const PAGE_KEYS: usize = 1024;
@@ -46,14 +40,8 @@ impl Shared {
     ) -> Result<Result<u64, Refusal>, NodeError> {
         let store = self.store();
         let keys = KeyCounts::new(store, &proposal.principal, &proposal.command);
-        if keys.deleted > MEMORY_BYTES_MIN / UNSTREAMED_DELETE_BYTES
-            && !matches!(proposal.command, Command::RevokeLease { .. })
-        {
-            self.check_large_delete(keys.deleted.min(store.stats().keys))?;
-        }
         let defers_ranges = keys.read > INLINE_KEYS_MAX || keys.reads_history;
-        let is_prepared = (defers_ranges || keys.compared > INLINE_KEYS_MAX)
-            && store.cluster_version() >= ClusterVersion::PREPARED_TXN;
+        let is_prepared = defers_ranges || keys.compared > INLINE_KEYS_MAX;
         let (Command::Txn(txn), true) = (&mut proposal.command, is_prepared) else {
             return Ok(Ok(keys.total()));
         };
@@ -80,29 +68,6 @@ impl Shared {
         // A range between two writes cannot be deferred.
         let read = if keys.writes > 1 { keys.read } else { 0 };
         Ok(Ok(visited + read + keys.deleted + keys.lookups))
-    }
-
-    /// Refuses a delete that would exhaust the memory of a member of an earlier release.
-    fn check_large_delete(&self, keys: u64) -> Result<(), NodeError> {
-        for (node, member) in self.consensus.membership().members {
-            let older = self
-                .monitor
-                .report(node)
-                .filter(|it| it.is_caught_up.is_none());
-            let memory = older.and_then(|it| {
-                Some(it.memory_bytes)
-                    .filter(|bytes| *bytes > 0)
-                    .or(self.config.memory_bytes)
-            });
-            if memory.is_some_and(|bytes| keys > bytes / UNSTREAMED_DELETE_BYTES) {
-                let reason = format!(
-                    "too many keys for one delete: delete smaller ranges, or upgrade {}",
-                    member.name
-                );
-                return Err(NodeError::refused(ErrorCode::RequestTooLarge, reason));
-            }
-        }
-        Ok(())
     }
 
     /// Reads the deferred ranges of an applied transaction. If that fails, drops the reply: an error

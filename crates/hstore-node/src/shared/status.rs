@@ -4,7 +4,6 @@ use hstore_core::id::Revision;
 use tokio::time::sleep;
 
 use super::Shared;
-use crate::membership::departure::STANDBY_NOTE;
 use crate::status::{Header, MemberReport};
 
 /// The number of election timeouts after which `leader_lost` resolves, as in etcd.
@@ -25,10 +24,6 @@ impl Shared {
         let state = self.consensus.reported_state(&self.monitor);
         let positions = self.consensus.positions();
         let store = self.store().stats();
-        let mut note = self.note.lock().clone();
-        if self.members.is_leaving() && !note.is_empty() {
-            note = [&note, STANDBY_NOTE].concat().into();
-        }
         MemberReport {
             role: state.role,
             term: state.term,
@@ -40,7 +35,7 @@ impl Shared {
             state_hash: store.state_hash,
             version: self.config.version.clone(),
             uptime: self.started.elapsed(),
-            note,
+            note: self.note.lock().clone(),
             settings: self.consensus.settings().borrow().version(),
         }
     }

@@ -128,10 +128,6 @@ impl Shared {
         };
         match self.rpc.call(leader, kind, Bytes::new(), deadline).await {
             Ok(body) => decode(&body).ok_or(OpError::Unknown),
-            // The leader has not been upgraded, which this node's own probes will show.
-            Err(CallError::Rejected(rejection)) if rejection.code == ErrorCode::Unsupported => {
-                self.execute_upgrade(op).await
-            }
             Err(CallError::Rejected(rejection)) => Err(OpError::from_rejection(rejection)),
             Err(CallError::Unreachable(_)) => Err(OpError::Retry),
             Err(CallError::Disconnected | CallError::Timeout) => Err(OpError::Unknown),
@@ -199,6 +195,10 @@ impl Shared {
         if member == self.identity.node {
             return Some(ClusterVersion::SUPPORTED.0);
         }
-        Some(self.prober.probe(member).await.ok()?.version)
+        match self.prober.probe(member).await {
+            Ok(report) => Some(report.version),
+            Err(_) if self.directory.check_release(member).is_err() => Some(0),
+            Err(_) => None,
+        }
     }
 }

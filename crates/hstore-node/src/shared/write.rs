@@ -29,7 +29,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(Header, Outcome), NodeError> {
         let version = proposal.command.since();
-        if version > ClusterVersion::INITIAL && version > self.store().cluster_version() {
+        if version.max(ClusterVersion::MINIMUM) > self.store().cluster_version() {
             // Boxed to keep the future small for the common case.
             Box::pin(self.wait_for_cluster_version(version, deadline)).await?;
         }
@@ -124,14 +124,22 @@ impl Shared {
         Err(NodeError::refused(ErrorCode::RequestTooLarge, reason))
     }
 
-    /// Like `require_cluster_version`, but waits briefly for the version to be raised.
+    /// Waits for the minimum cluster version, which every leader commits, and briefly for `version`.
     pub(crate) async fn wait_for_cluster_version(
         &self,
         version: ClusterVersion,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        self.wait_for_startup(|| self.store().cluster_version() >= version, deadline)
+        let current = || self.store().cluster_version();
+        self.wait_for_startup(|| current() >= version, deadline)
             .await?;
+        let mut applied = self.consensus.applied();
+        while current() < ClusterVersion::MINIMUM {
+            let changed = timeout_at(deadline, applied.changed()).await;
+            changed
+                .or(Err(NodeError::NoQuorum))?
+                .map_err(|_closed| self.stop_error())?;
+        }
         require_cluster_version(self.store(), version)
     }
 

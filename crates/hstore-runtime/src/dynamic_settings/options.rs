@@ -189,16 +189,10 @@ pub fn backup_retention(text: &str) -> Result<Duration, String> {
 impl ClusterOption {
     /// Returns the cluster version from which every member honors the option.
     pub fn since(&self) -> ClusterVersion {
-        if [AUDIT_PREFIXES.name, BACKUP_RECIPIENTS.name].contains(&self.name)
-            || self.is_user_limit()
-        {
-            ClusterVersion::CREDENTIALS
-        } else if self.name == LEADER_PRIORITY.name {
-            ClusterVersion::LIMITS
-        } else if self.name == AUDIT_READ_PREFIXES.name {
+        if self.name == AUDIT_READ_PREFIXES.name {
             ClusterVersion::AUDITED_READS
         } else {
-            ClusterVersion(2)
+            ClusterVersion::MINIMUM
         }
     }
 

@@ -33,14 +33,13 @@ pub(super) async fn change(
             value: value.clone(),
         }],
     };
-    let (version, window) = if key == WindowLength::OPTION {
-        // A member that is not upgraded yet does not know this setting.
-        let (node, _before) = upgrade::query(&view).await?;
-        let version = node.change_settings(request).await?;
-        (version, node.upgrade_status().await.ok())
+    let change = async |node: &AdminClient| node.change_settings(request.clone()).await;
+    let version = view.on_first_reachable(change).await?;
+    let window = if key == WindowLength::OPTION {
+        let status = async |node: &AdminClient| node.upgrade_status().await;
+        view.on_first_reachable(status).await.ok()
     } else {
-        let change = async |node: &AdminClient| node.change_settings(request.clone()).await;
-        (view.on_first_reachable(change).await?, None)
+        None
     };
     let cluster = &view.description.cluster_name;
     if output.is_json() {

@@ -12,7 +12,7 @@ use hstore_client::dns::await_lookup;
 use hstore_client::local::RunningNode;
 use hstore_client::v1::ClusterDescription;
 use hstore_runtime::data_dir::same_dir;
-use hstore_term::{CommandError, ErrorCode, Exit, command_error, output, prompt};
+use hstore_term::{CommandError, Exit, command_error, output, prompt};
 use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -90,7 +90,7 @@ async fn confirm_quorum_loss(
             .iter()
             .map(|(it, _)| (it.node_id, it.name.as_str()))
             .unzip();
-        // Any one of them may be cut off, or run an earlier release.
+        // Any one of them may be cut off.
         let checks = nodes
             .iter()
             .map(|(_, client)| timeout(limit, client.check_stop(ids.clone())));
@@ -149,18 +149,7 @@ async fn enter_standby(target: &Target, stop: &Stop) -> Result<Outcome, CommandE
     let name = target.name();
     let deadline = Instant::now() + stop.targets.timeout;
     let node = connect_with_deadline(member, deadline).await?;
-    match node.enter_standby(stop.force).await {
-        Err(error) if error.code == ErrorCode::Unsupported => {
-            return Err(command_error!(
-                Unsupported,
-                "{name} keeps running: standby needs every member to be upgraded"
-            )
-            .hint(
-                "finish the upgrade, or omit --standby and start the node later on its own host",
-            ));
-        }
-        result => result?,
-    }
+    node.enter_standby(stop.force).await?;
     let view = loop {
         if let Some(view) = standby_view(member).await {
             break view;

@@ -1,12 +1,10 @@
 //! `upgrade status` and `upgrade finish`: show or end the rollback window.
 
-use hstore_client::AdminClient;
 use hstore_proto::hstore::v1::UpgradeStatus;
 use hstore_term::{CommandError, ErrorCode, Exit, command_error, escape, output, prompt};
 use serde_json::json;
 
 use crate::args::{Output, UpgradeCommand};
-use crate::reach::connect::connect_member;
 use crate::reach::discover::{ClusterView, find_cluster};
 
 const NO_QUORUM_HINT: &str = "start the voters that are down; a rollback window is paused meanwhile\n\
@@ -15,10 +13,14 @@ const NO_QUORUM_HINT: &str = "start the voters that are down; a rollback window 
 pub(super) async fn run(command: UpgradeCommand, output: Output) -> Result<Exit, CommandError> {
     let (UpgradeCommand::Status(selector) | UpgradeCommand::Finish { selector, .. }) = &command;
     let view = find_cluster(selector, None).await?;
-    let (node, mut status) = query(&view).await.map_err(|error| match error.code {
-        ErrorCode::NoQuorum => error.hint(NO_QUORUM_HINT),
-        _ => error,
-    })?;
+    let node = &view.nodes[0];
+    let mut status = node
+        .upgrade_status()
+        .await
+        .map_err(|error| match error.code {
+            ErrorCode::NoQuorum => CommandError::from(error).hint(NO_QUORUM_HINT),
+            _ => error.into(),
+        })?;
     if let UpgradeCommand::Finish { yes, .. } = command {
         let was_open = is_open(&status);
         if !yes && was_open && prompt::is_interactive() {
@@ -42,32 +44,6 @@ pub(super) async fn run(command: UpgradeCommand, output: Output) -> Result<Exit,
 
 fn is_open(status: &UpgradeStatus) -> bool {
     status.cluster_version < status.target_version
-}
-
-/// Returns the status, and the member that reported it. Releases before 0.5.0 lack the request.
-pub(super) async fn query(
-    view: &ClusterView,
-) -> Result<(AdminClient, UpgradeStatus), CommandError> {
-    let ask = async |node: AdminClient| match node.upgrade_status().await {
-        Err(error) if error.code == ErrorCode::Unsupported => None,
-        result => Some(result.map(|status| (node, status))),
-    };
-    if let Some(result) = ask(view.nodes[0].clone()).await {
-        return Ok(result?);
-    }
-    for member in view.member_refs().await {
-        if let Ok(node) = connect_member(&member).await
-            && let Some(result) = ask(node).await
-        {
-            return Ok(result?);
-        }
-    }
-    let cluster = &view.description.cluster_name;
-    Err(command_error!(
-        Unsupported,
-        "every responding member of cluster {cluster} runs a release before 0.5.0"
-    )
-    .hint("such a cluster has no rollback window; hstore-server list shows the releases"))
 }
 
 fn confirm(view: &ClusterView, status: &UpgradeStatus) -> Result<(), CommandError> {

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use hstore_core::settings::SettingKey;
-use hstore_runtime::dynamic_settings::{format_value, parse_value};
 use hstore_runtime::{StartRecord, memory};
-use hstore_term::units::{format_duration, parse_bytes, parse_duration};
+use hstore_term::units::parse_bytes;
 
 use super::error::SettingsError;
 use super::file;
@@ -73,7 +71,7 @@ impl Sources {
             if let Some(bytes) = memory_bytes {
                 defaults.raise_connections(bytes, hstore_runtime::platform::open_files_ceiling());
             }
-            // As a default, it stays out of the record, which an earlier release must accept.
+            // As a default, it stays out of the record.
             if configured.get("replica").is_none() {
                 let key = Key::find("serve-as-learner").expect("the table has this setting");
                 defaults.set(key, "false", Origin::Default);
@@ -98,7 +96,7 @@ impl Layer {
             .filter(|(key, _)| key.name != "data")
             // This applies to one start only.
             .filter(|(key, _)| key.name != "forget")
-            // etcd's command line always sets this, and release 0.1.0 refuses an unknown key.
+            // etcd's command line always sets this.
             .filter(|(key, _)| key.name != "ready-with-leader")
             // Once recorded, etcd's default timing would count as explicit.
             .filter(|(key, _)| !timing.omits(key.name))
@@ -117,23 +115,13 @@ impl Layer {
     }
 }
 
-/// Rewrites a duration with a single unit. Release 0.1.0 cannot read forms such as `1h30m` or
-/// `512Mi`, and must be able to start from the record after a downgrade. Makes paths absolute,
-/// because a restart may have another working directory.
+/// Makes a path absolute, because a restart may have another working directory.
 fn portable(key: &str, text: &str) -> String {
-    let rewritten = match key {
-        "heartbeat" | "election" | "stop-timeout" => parse_duration(text).map(format_duration),
-        "auto-compaction" => parse_value(SettingKey::AutoCompaction, text)
-            .ok()
-            .map(|value| format_value(&value)),
-        _ if key.ends_with("-bytes") && text.trim().ends_with(['i', 'I']) => {
-            Some(format!("{}B", text.trim()))
-        }
-        _ if key.ends_with("-file") => {
-            let path = std::path::absolute(text).ok();
-            path.and_then(|path| path.into_os_string().into_string().ok())
-        }
-        _ => None,
-    };
-    rewritten.unwrap_or_else(|| text.to_owned())
+    if key.ends_with("-file")
+        && let Ok(path) = std::path::absolute(text)
+        && let Some(path) = path.to_str()
+    {
+        return path.to_owned();
+    }
+    text.to_owned()
 }

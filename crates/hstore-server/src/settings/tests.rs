@@ -343,18 +343,11 @@ fn record_hides_new_settings_from_the_previous_release() {
     record.write(dir.path()).unwrap();
     let text = fs::read_to_string(dir.path().join(StartRecord::FILE)).unwrap();
     let file: toml::Table = text.parse().unwrap();
-    for table in [
-        "settings",
-        "later_settings",
-        "url_settings",
-        "auth_settings",
-    ] {
-        for key in file[table].as_table().unwrap().keys() {
-            let is_known = KNOWN_TO_0_5_0.split(' ').any(|it| it == key);
-            assert!(
-                is_known,
-                "{key} would prevent a rollback; record it in a new table"
-            );
-        }
+    for key in file["settings"].as_table().unwrap().keys() {
+        let is_known = KNOWN_TO_0_5_0.split(' ').any(|it| it == key);
+        assert!(
+            is_known,
+            "{key} would prevent a rollback; record it in a new table"
+        );
     }
 }

@@ -12,7 +12,6 @@ use hstore_core::id::{LogIndex, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::{Refusal, Reply};
 use hstore_core::range::RangeResult;
-use hstore_core::version::ClusterVersion;
 use hstore_core::write_options::{IdempotencyKey, WriteOptions};
 use hstore_node::{Header, Node, NodeError};
 use hstore_workload::kv::KvClient;
@@ -415,9 +414,7 @@ impl Client {
     fn identify_write(&mut self, node: &Node, command: Command) -> (Option<RequestId>, Command) {
         if self.session.is_none() && self.answered.is_none() {
             // The ledger finds writes by their request IDs.
-            self.uses_keys = self.id.0.is_multiple_of(2)
-                && self.clients.ledger().is_none()
-                && node.cluster_version() >= ClusterVersion::WRITE_OPTIONS;
+            self.uses_keys = self.id.0.is_multiple_of(2) && self.clients.ledger().is_none();
         }
         match self.request_id(node) {
             Some(id) if self.uses_keys && !matches!(command, Command::Compact(_)) => {

@@ -6,7 +6,7 @@ use hstore_storage::disk::Disk as _;
 
 use crate::support::*;
 
-const HELD: ClusterVersion = ClusterVersion::IMMEDIATE_MAX;
+const HELD: ClusterVersion = ClusterVersion::PREVIOUS;
 
 /// Starts three voters. The first one has voted at version 1, as a node of the first release has.
 async fn upgraded_cluster(world: &World, length: &str) {

@@ -15,15 +15,14 @@ fn cluster_version_is_raised_and_survives_snapshots() {
         snapshot_early(&world);
         world.prepare_bootstrap(world.add_host());
         let leader = world.start(0).await;
-        let require = |node: &Node| node.require_cluster_version(ClusterVersion::SUPPORTED);
-        assert!(require(&leader).is_err());
+        assert!(leader.cluster_version() < ClusterVersion::SUPPORTED);
         fill(&leader, 40, 2000).await;
         until("the log is purged", || leader.status().purged).await;
         world.join(world.add_host(), &leader).await;
         world.crash(0).await;
         world.crash(1).await;
         let alone = world.start(1).await;
-        assert_eq!(require(&alone), Ok(()));
+        assert_eq!(alone.cluster_version(), ClusterVersion::SUPPORTED);
     });
 }
 

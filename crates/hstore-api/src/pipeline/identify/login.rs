@@ -7,7 +7,6 @@ use std::time::Duration;
 use hstore_core::auth::{Auth, Credential, PasswordDigest, PasswordHash, ROOT_USER};
 use hstore_core::error::ErrorCode;
 use hstore_core::id::ClusterId;
-use hstore_core::version::ClusterVersion;
 use hstore_proto::status;
 use hstore_tls::JwtKey;
 use sha2::{Digest as _, Sha256};
@@ -45,7 +44,6 @@ pub(crate) struct Attempt {
     pub(crate) name: String,
     pub(crate) password: Zeroizing<String>,
     pub(crate) cluster: ClusterId,
-    pub(crate) version: ClusterVersion,
     pub(crate) jwt_key: Option<Arc<JwtKey>>,
     pub(crate) client_ip: Option<IpAddr>,
     pub(crate) deadline: Instant,
@@ -82,7 +80,7 @@ impl Logins {
             name: name.into(),
             revision: state.revision(),
             expires_s: origin.issued_s + self.token_lifetime.as_secs(),
-            origin: (attempt.version >= ClusterVersion::CREDENTIALS).then_some(origin),
+            origin: Some(origin),
         };
         // etcd's claims cannot name a credential, whose revocation must end the token.
         let token = match attempt.jwt_key.filter(|_| credential.is_none()) {

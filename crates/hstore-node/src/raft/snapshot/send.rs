@@ -53,7 +53,7 @@ pub(crate) async fn send_snapshot(
     let connect = || rpc.directory().connect(to, Class::Snapshot);
     let mut duplex = connect().await.map_err(|error| unreachable(&error))?;
     let mut offer = Bytes::new();
-    // Only the initial snapshot of a cluster is in term 0. Earlier releases reject the request.
+    // Only the initial snapshot of a cluster is in term 0.
     if snapshot
         .meta
         .last_log_id

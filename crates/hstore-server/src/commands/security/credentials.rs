@@ -13,10 +13,8 @@ use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
 use hstore_proto::hstore::v1::IssueCredentialsResponse;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
-use hstore_runtime::random::random_nonzero;
 use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
 use serde_json::json;
-use zeroize::Zeroizing;
 
 use super::{format_serial, relative_time};
 use crate::args::Output;
@@ -37,15 +35,9 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
         password,
     } = issue(node, args, &dir).await?;
     let issued = certificate.unwrap_or_default();
-    let serial = (serial != 0).then(|| format_serial(serial));
+    let serial = format_serial(serial);
     if !password.is_empty() {
         write_new(&dir.join(PASSWORD_FILE), &password)?;
-    }
-    if serial.is_none() {
-        output::eprint_line(
-            "warning: until every member is upgraded, a new certificate is not listed, and a new \
-             user's password does not expire",
-        );
     }
     let roles = node.user_roles(user).await?;
     let hosts: Vec<String> = view
@@ -60,7 +52,7 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
     ] {
         write_new(&dir.join(name), contents)?;
     }
-    let has_password = dir.join(PASSWORD_FILE).exists();
+    let has_password = !password.is_empty();
     if output.is_json() {
         output::print_line(json!({
             "user": user,
@@ -78,12 +70,10 @@ pub(crate) async fn run(args: &Credentials, output: Output) -> Result<Exit, Comm
         dir.display(),
         relative_time(issued.expires_s),
     ));
-    if let Some(serial) = serial {
-        output::print_line(format_args!(
-            "To revoke them: hstore-server certificate revoke {serial} --cluster {}",
-            view.id()
-        ));
-    }
+    output::print_line(format_args!(
+        "To revoke them: hstore-server certificate revoke {serial} --cluster {}",
+        view.id()
+    ));
     let cluster = &view.description.cluster_name;
     output::print_line(usage(user, cluster, &dir, &hosts, has_password));
     if roles.is_empty() {
@@ -105,23 +95,9 @@ async fn issue(
 ) -> Result<IssueCredentialsResponse, CommandError> {
     let user = &args.name;
     let ttl = args.ttl;
-    let request = async |is_upgraded: bool| {
-        if is_upgraded {
-            return node.issue_credentials(user, ttl, !args.no_password).await;
-        }
-        Ok(IssueCredentialsResponse {
-            certificate: Some(node.issue_certificate(user, ttl).await?),
-            ..IssueCredentialsResponse::default()
-        })
-    };
+    let request = || node.issue_credentials(user, ttl, !args.no_password);
     // Asking first leaves nothing behind if the cluster cannot issue certificates.
-    let first = request(true).await;
-    let is_upgraded = !matches!(&first, Err(error) if error.code == ErrorCode::Unsupported);
-    let existing = match if is_upgraded {
-        first
-    } else {
-        request(false).await
-    } {
+    let existing = match request().await {
         Ok(issued) => Some(issued),
         Err(error) if error.code == ErrorCode::UserNotFound => None,
         Err(error) => return Err(error.into()),
@@ -130,8 +106,8 @@ async fn issue(
     let had_dir = dir.exists();
     let mut is_created = false;
     let result = async {
-        prepare_dir(dir, user_exists && !is_upgraded)?;
-        is_created = !user_exists && create_user(node, args, dir, is_upgraded).await?;
+        prepare_dir(dir)?;
+        is_created = !user_exists && node.ensure_user(user).await?;
         for role in &args.roles {
             match node.grant_role(user, role).await {
                 Err(error) if error.code == ErrorCode::RoleNotFound => {
@@ -143,11 +119,11 @@ async fn issue(
         }
         match existing.clone() {
             Some(issued) => Ok(issued),
-            None => Ok(request(is_upgraded).await?),
+            None => Ok(request().await?),
         }
     };
     let result: Result<_, CommandError> = result.await;
-    if result.is_err() && is_upgraded {
+    if result.is_err() {
         // No secret has been saved, so whatever this cannot undo grants no access.
         let _undone = match existing {
             Some(unused) => node.revoke_credentials(Target::Serial(unused.serial)).await,
@@ -159,37 +135,17 @@ async fn issue(
     result
 }
 
-/// Creates the user, and returns `false` if it exists.
-async fn create_user(
-    node: &AdminClient,
-    args: &Credentials,
-    dir: &Path,
-    is_upgraded: bool,
-) -> Result<bool, CommandError> {
-    if is_upgraded || args.no_password {
-        return Ok(node.ensure_user_without_password(&args.name).await?);
-    }
-    let password = format!("{:016x}{:016x}", random_nonzero(), random_nonzero());
-    let password = Zeroizing::new(password);
-    let is_created = node.ensure_user(&args.name, &password).await?;
-    // It is saved before any further request, so a failed run can be repeated.
-    if is_created {
-        write_new(&dir.join(PASSWORD_FILE), &password)?;
-    }
-    Ok(is_created)
-}
-
-/// Creates a private directory, or accepts an empty one. With `keeps_password`, it may also hold
-/// the password that a failed run saved.
-pub(super) fn prepare_dir(dir: &Path, keeps_password: bool) -> Result<(), CommandError> {
+/// Creates a private directory, or accepts an empty one.
+pub(super) fn prepare_dir(dir: &Path) -> Result<(), CommandError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.io_context(dir.display())?;
-    for entry in fs::read_dir(dir).io_context(dir.display())? {
-        let name = entry.io_context(dir.display())?.file_name();
-        if !(keeps_password && name == PASSWORD_FILE) {
-            let error = command_error!(Conflict, "{} is not empty", dir.display());
-            return Err(error.hint("move it away, or choose another directory with --dir"));
-        }
+    if fs::read_dir(dir)
+        .io_context(dir.display())?
+        .next()
+        .is_some()
+    {
+        let error = command_error!(Conflict, "{} is not empty", dir.display());
+        return Err(error.hint("move it away, or choose another directory with --dir"));
     }
     fs::set_permissions(dir, Permissions::from_mode(0o700)).io_context(dir.display())
 }
@@ -241,16 +197,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_empty_directory_or_a_failed_run_is_reused() {
+    fn only_an_empty_directory_is_reused() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        prepare_dir(dir, false).unwrap();
+        prepare_dir(dir).unwrap();
         assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);
         write_new(&dir.join(PASSWORD_FILE), "first").unwrap();
         assert!(write_new(&dir.join(PASSWORD_FILE), "second").is_err());
-        assert!(prepare_dir(dir, false).is_err());
-        prepare_dir(dir, true).unwrap();
-        write_new(&dir.join("key.pem"), "key").unwrap();
-        assert!(prepare_dir(dir, true).is_err());
+        assert!(prepare_dir(dir).is_err());
     }
 }

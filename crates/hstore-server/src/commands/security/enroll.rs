@@ -39,7 +39,7 @@ pub(crate) async fn run(args: &Enroll, output: Output) -> Result<Exit, CommandEr
         .map_err(trust_error)?;
     let ca_file = args.dir.join("ca.pem");
     let admin_file = args.dir.join("admin.pem");
-    prepare_dir(&args.dir, false)?;
+    prepare_dir(&args.dir)?;
     write_new(&ca_file, &trust.ca_pem())?;
     write_new(&admin_file, &(admin.certificate_pem + &admin.key_pem))?;
     if output.is_json() {

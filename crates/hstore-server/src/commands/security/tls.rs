@@ -6,7 +6,7 @@ use hstore_api::TLS_MIGRATION;
 use hstore_client::AdminClient;
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{CertificateInfo, GetTrustResponse, TlsMode};
-use hstore_term::{CommandError, ErrorCode, Exit, Table, command_error, output};
+use hstore_term::{CommandError, Exit, Table, command_error, output};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -108,16 +108,10 @@ async fn require(members: &mut Members, limit: Duration) -> Result<(), CommandEr
         .await?;
     // The key and its tokens may have been sent in plaintext, which no member accepts any more.
     let rotate = async |node: &AdminClient| node.rotate_signing_key().await;
-    output::eprint_line(match members.submit(rotate, Instant::now() + limit).await {
-        Ok(_rotated) => {
-            "All login tokens have ended. Change every password that was sent in plaintext."
-        }
-        Err(error) if error.code == ErrorCode::Unsupported => {
-            "warning: login tokens that were sent in plaintext still work. Upgrade every member, \
-             run hstore-cli auth rotate-key, and change every password that was sent in plaintext"
-        }
-        Err(error) => return Err(error),
-    });
+    members.submit(rotate, Instant::now() + limit).await?;
+    output::eprint_line(
+        "All login tokens have ended. Change every password that was sent in plaintext.",
+    );
     Ok(())
 }
 
@@ -137,14 +131,13 @@ async fn finish_rotation(
     }
     if !output.is_json() {
         output::eprint_line(FINISH_WARNING);
-        // A cluster of an older version lists no credentials.
         let listed = members
             .submit(
                 super::certificate::list_with_current,
                 Instant::now() + limit,
             )
             .await;
-        let (all, current) = listed.map(|(_node, it)| it).unwrap_or_default();
+        let (all, current) = listed?.1;
         for own in all
             .credentials
             .chunk_by(|one, other| one.user == other.user)

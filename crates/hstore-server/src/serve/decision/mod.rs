@@ -104,8 +104,6 @@ pub(super) enum Refusal<'a> {
     SeedsWithEtcdFlags,
     /// A replica would take part in creating a cluster.
     ReplicaWouldVote,
-    /// A member runs a release that would promote a replica.
-    ReplicaUnsupported,
     LostIdentity,
     Mixed,
     /// Only etcd's command line resets a node.
@@ -120,16 +118,8 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
         Decision::Found | Decision::Wait { .. } | Decision::Form(_) => {
             Err(Refusal::ReplicaWouldVote)
         }
-        Decision::Join(_) if facts.join_cluster.is_some_and(predates_replicas) => {
-            Err(Refusal::ReplicaUnsupported)
-        }
         Decision::Join(_) | Decision::Resume(_) => Ok(decision),
     }
-}
-
-fn predates_replicas(cluster: &ClusterView) -> bool {
-    let mut versions = cluster.description.members.iter().map(|it| &it.version);
-    versions.any(|version| version.starts_with("0.1.") || version.starts_with("0.2."))
 }
 
 fn for_directory(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
@@ -211,10 +201,6 @@ impl Refusal<'_> {
                 return command_error!(InvalidConfig, "a replica can only join a running cluster").hint(
                     "use hstore-server join --replica, or with etcd's command line, member add --learner",
                 );
-            }
-            Refusal::ReplicaUnsupported => {
-                return command_error!(Unsupported, "a member's release does not support replicas")
-                    .hint("upgrade all members first; hstore-server list shows their versions");
             }
             Refusal::LostIdentity => {
                 return command_error!(DataCorrupt, "{dir} has lost its `identity` file")

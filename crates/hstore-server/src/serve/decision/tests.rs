@@ -136,9 +136,7 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         Err(Refusal::NeedsEtcdFlags) => "refuse: flags".to_owned(),
         Err(Refusal::SeedsWithEtcdFlags) => "refuse: seeds".to_owned(),
         Err(Refusal::LostIdentity) => "refuse: lost".to_owned(),
-        Err(Refusal::ReplicaWouldVote | Refusal::ReplicaUnsupported) => {
-            "refuse: replica".to_owned()
-        }
+        Err(Refusal::ReplicaWouldVote) => "refuse: replica".to_owned(),
         Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
         Err(Refusal::Reset) => "refuse: reset".to_owned(),
         Err(Refusal::StrayMarker) => "refuse: stray".to_owned(),

@@ -162,7 +162,7 @@ impl Member {
                     .collect(),
                 ..EtcdContents::default()
             },
-            compared: Some(BTreeSet::new()),
+            compared: BTreeSet::new(),
             ..EtcdLog::default()
         };
         if is_fenced(&self.data) {

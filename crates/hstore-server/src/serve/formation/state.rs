@@ -24,8 +24,8 @@ pub(super) struct EtcdLog {
     /// The host and port of its peer URL.
     pub(super) address: Option<String>,
     pub(super) data: EtcdContents,
-    /// The candidates whose responses it has received and compared. Release 0.2.0 does not tell.
-    pub(super) compared: Option<BTreeSet<u64>>,
+    /// The candidates whose responses it has received and compared.
+    pub(super) compared: BTreeSet<u64>,
     /// Whether each member with a common revision has the same data, by etcd's ID.
     pub(super) verdicts: BTreeMap<u64, bool>,
     /// Its revisions at `commit_index` and at the end of its log.
@@ -105,10 +105,7 @@ impl State {
 
     /// Returns whether this member has received the responses of `other`.
     pub(super) fn has_compared(&self, other: &State) -> bool {
-        self.etcd
-            .compared
-            .as_ref()
-            .is_none_or(|it| it.contains(&other.own.id))
+        self.etcd.compared.contains(&other.own.id)
     }
 
     /// Returns whether `other` is known to have a token other than this member's explicit one.

@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::founding;
 use super::server::RunningServer;
 use crate::ports::default_port_note;
-use crate::reach::connect::connect;
 use crate::render::{Banner, StartKind};
 use crate::serve::gate::Cause;
 use crate::serve::join;
@@ -82,10 +81,10 @@ pub(super) async fn become_ready(
         wait_for_identity(server).await;
     }
     if server.had_leader && server.node.leader_state().borrow().membership.members.len() == 1 {
-        // A new cluster records the times of writes only once it has raised its version.
+        // A new cluster is ready once it accepts writes.
         let raised = server
             .node
-            .await_cluster_version(ClusterVersion::V5, Instant::now() + LEADER_TIMEOUT);
+            .await_cluster_version(ClusterVersion::MINIMUM, Instant::now() + LEADER_TIMEOUT);
         let _serves_anyway = Box::pin(raised).await;
     }
     let deadline = Instant::now() + LEADER_TIMEOUT;
@@ -340,29 +339,17 @@ async fn announce_addresses(server: &RunningServer, membership: &Membership, reg
     let local = registry.running().into_iter();
     let local =
         local.filter(|node| node.cluster_id == cluster && node.node_id != server.identity.node.0);
-    let local = local.map(|node| (node.client_address, node.peer_address));
+    let local = local.map(|node| node.peer_address);
     let members = membership.members.iter();
     let members = members.filter(|(node, _)| **node != server.identity.node);
     let members = members.map(|(_, member)| member).chain([&server.member]);
-    let members =
-        members.map(|member| (member.client_address.clone(), member.peer_address.clone()));
-    let mut hosts: Vec<(String, String)> = local.chain(members).collect();
+    let members = members.map(|member| member.peer_address.clone());
+    let mut hosts: Vec<String> = local.chain(members).collect();
     hosts.dedup();
-    // The peer port needs no user, but release 0.1.0 serves this request only on the client port.
-    let is_peer = server.node.cluster_version() > ClusterVersion::INITIAL
-        || server.security.uses_tls(Port::Peer);
-    for (client_address, peer_address) in hosts {
-        let host = if is_peer {
-            peer_address
-        } else {
-            client_address
-        };
+    for host in hosts {
         let result = timeout(ANNOUNCE_TIMEOUT, async {
-            let client = if is_peer {
-                connect_peer(&server.security, &host).await?
-            } else {
-                connect(&host).await?
-            };
+            // The peer port needs no user.
+            let client = connect_peer(&server.security, &host).await?;
             let mut steps = client.add_member(server.to_proto_member(), true).await?;
             let failed = |status| client.status_error(&status);
             while steps.message().await.map_err(failed)?.is_some() {}

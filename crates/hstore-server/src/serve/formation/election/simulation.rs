@@ -77,7 +77,7 @@ impl World {
         let host = &mut self.hosts[this];
         host.seen.fill(None);
         (host.runs_hstore, host.state.reaches_majority) = (true, false);
-        host.state.etcd.compared = Some(BTreeSet::new());
+        host.state.etcd.compared.clear();
         host.state.etcd.verdicts.clear();
         if host.barrier == Barrier::Raised {
             host.barrier = Barrier::Stored;

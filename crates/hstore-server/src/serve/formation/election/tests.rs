@@ -59,7 +59,7 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
             "disagree",
         ),
         (
-            |_, other, _| other.etcd.compared = Some([].into()),
+            |_, other, _| other.etcd.compared = [].into(),
             "1 of etcd's 3",
         ),
         (
@@ -99,7 +99,8 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         let mut own = member(0, 3, ETCD);
         let mut other = member(1, 3, ETCD);
         let mut peers = Vec::new();
-        (other.etcd.compared, other.etcd.verdicts) = (Some([0].into()), [(0, true)].into());
+        other.etcd.compared = [0].into();
+        other.etcd.verdicts = [(0, true)].into();
         (other.reaches_majority, other.etcd.commit_index) = (true, 1);
         own.etcd.later_entries = 1;
         change(&mut own, &mut other, &mut peers);
