@@ -82,8 +82,8 @@ impl Capacity {
         let data_bytes = self.consensus.store().stats().block_bytes;
         SpaceReport {
             is_short: self.disk_space() == DiskSpace::Exhausted,
-            is_full: self.consensus.disk().admission.refused().is_some()
-                || self.consensus.is_out_of_memory(),
+            is_full: self.consensus.log.disk().admission.refused().is_some()
+                || self.consensus.election.is_out_of_memory(),
             is_over_quota: self.is_index_full.load(Ordering::Relaxed)
                 || self
                     .local

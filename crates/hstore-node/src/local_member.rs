@@ -65,7 +65,7 @@ impl LocalMember {
 
     /// Returns the address at which peers dial this node.
     pub(crate) fn peer_address(&self) -> String {
-        let assigned = self.consensus.assigned_url();
+        let assigned = self.consensus.replica.assigned_url();
         assigned.unwrap_or_else(|| self.config.peer_address.clone())
     }
 
@@ -79,7 +79,7 @@ impl LocalMember {
     }
 
     pub(crate) fn rollback_window_length(&self) -> WindowLength {
-        WindowLength::of(self.consensus.settings().borrow().options())
+        WindowLength::of(self.consensus.apply.settings().borrow().options())
     }
 
     pub(crate) fn is_rollback_window_open(&self) -> bool {
@@ -89,7 +89,7 @@ impl LocalMember {
 
     /// Returns the settings currently in effect on this node.
     pub(crate) fn effective(&self) -> EffectiveSettings {
-        let settings = self.consensus.settings();
+        let settings = self.consensus.apply.settings();
         let settings = settings.borrow();
         let config = &self.config;
         let mut effective = EffectiveSettings {

@@ -9,6 +9,11 @@ use super::imports::{self, Import};
 /// The directories whose direct children must not import each other in a cycle.
 const ACYCLIC: &[&str] = &[
     "crates/hstore-node/src/raft/",
+    "crates/hstore-node/src/raft/apply/",
+    "crates/hstore-node/src/raft/election/",
+    "crates/hstore-node/src/raft/follower/",
+    "crates/hstore-node/src/raft/log/",
+    "crates/hstore-node/src/raft/replication/",
     "crates/hstore-server/src/reach/",
     "crates/hstore-server/src/serve/",
 ];

@@ -40,7 +40,7 @@ pub(crate) struct AutoCompaction {
 impl AutoCompaction {
     /// Runs until the node stops.
     pub(crate) async fn run(self, executor: Executor) {
-        let mut settings = self.consensus.settings();
+        let mut settings = self.consensus.apply.settings();
         let mut age_checked_at: Option<Instant> = None;
         loop {
             settings.borrow_and_update();
@@ -55,7 +55,7 @@ impl AutoCompaction {
                 .age
                 .map_or(POLL_INTERVAL, |age| (age / STEPS).min(AGE_INTERVAL_MAX));
             sleep(POLL_INTERVAL).await;
-            if !self.consensus.leads_quorum() {
+            if !self.consensus.election.leads_quorum() {
                 continue;
             }
             let store = self.consensus.store().clone();
@@ -69,7 +69,7 @@ impl AutoCompaction {
             if let Some(age) = retention.age
                 && age_checked_at.is_none_or(|at| at.elapsed() >= interval)
             {
-                let now = self.consensus.lease_clock().now();
+                let now = self.consensus.apply.lease_clock().now();
                 if let Some(cutoff) = age_cutoff(now, age) {
                     let expired = executor.run(move || store.revision_as_of(cutoff)).await;
                     let Ok(expired) = expired else {

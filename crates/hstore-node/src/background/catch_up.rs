@@ -76,17 +76,17 @@ impl CatchUp {
 
     /// Identifies the leadership. After a rollback, another process can lead the same term.
     fn leader_process(&self) -> Option<(Term, Option<u64>)> {
-        let report = self.monitor.report(self.consensus.leader()?);
-        Some((self.consensus.term(), report.map(|it| it.process)))
+        let report = self.monitor.report(self.consensus.election.leader()?);
+        Some((self.consensus.replica.term(), report.map(|it| it.process)))
     }
 
     /// Returns whether this node has applied as much as its leader, which makes another read
     /// unnecessary. A read may cost the leader a heartbeat to every member.
     fn is_plainly_current(&self) -> bool {
-        let Some(leader) = self.consensus.leader() else {
+        let Some(leader) = self.consensus.election.leader() else {
             return false;
         };
-        let applied = self.consensus.applied().borrow().index();
+        let applied = self.consensus.apply.applied().borrow().index();
         let report = self.monitor.report(leader);
         leader == self.consensus.node()
             || report.is_some_and(|it| (1..=applied.0).contains(&it.applied))
@@ -95,7 +95,7 @@ impl CatchUp {
     /// A learner refuses clients while it is behind, and so does a voter that has stopped following.
     fn admit_clients(&self, is_caught_up: bool) {
         let is_learner = self.local.config.serves_as_learner && !self.local.is_voter();
-        let is_behind = !is_caught_up && is_learner || self.consensus.is_out_of_memory();
+        let is_behind = !is_caught_up && is_learner || self.consensus.election.is_out_of_memory();
         let update = |was: &mut bool| std::mem::replace(was, is_behind) != is_behind;
         match (self.is_behind.send_if_modified(update), is_behind) {
             (true, true) => tracing::warn!("this member is behind or cut off; refusing clients"),
@@ -108,6 +108,7 @@ impl CatchUp {
     async fn notify_leader(&self) {
         if let Some(leader) = self
             .consensus
+            .election
             .leader()
             .filter(|it| *it != self.consensus.node())
         {

@@ -42,8 +42,8 @@ impl Checkpoints {
     pub(crate) async fn run(self) {
         let consensus = &self.consensus;
         let store = self.consensus.store();
-        let initial_bytes = consensus.log_stats().bytes;
-        let mut covered = consensus.snapshot_log_id();
+        let initial_bytes = consensus.log.log_stats().bytes;
+        let mut covered = consensus.log.snapshot_log_id();
         let mut baseline = 0;
         // The time of the pending request, and the size of the log then.
         let mut request: Option<(Instant, u64)> = None;
@@ -54,10 +54,10 @@ impl Checkpoints {
         let mut version = store.cluster_version();
         loop {
             consensus.timing().tick(POLL).await;
-            let total_bytes = initial_bytes + consensus.appended_bytes();
-            if consensus.snapshot_log_id() != covered {
+            let total_bytes = initial_bytes + consensus.log.appended_bytes();
+            if consensus.log.snapshot_log_id() != covered {
                 // A snapshot was built or installed, so the log before it is no longer needed.
-                covered = consensus.snapshot_log_id();
+                covered = consensus.log.snapshot_log_id();
                 baseline = request.take().map_or(total_bytes, |(_, bytes)| bytes);
                 purge_at = Some(Instant::now());
             }
@@ -71,9 +71,9 @@ impl Checkpoints {
                     Err(error) => tracing::warn!("failed to purge the log: {error}"),
                 }
             }
-            if consensus.is_snapshot_damaged() {
+            if consensus.log.is_snapshot_damaged() {
                 // openraft ignores the request while a build is in progress.
-                consensus.build_snapshot().await;
+                consensus.replica.build_snapshot().await;
             }
             if topology != store.topology() {
                 topology = store.topology();
@@ -106,7 +106,7 @@ impl Checkpoints {
             {
                 tracing::debug!(log_bytes, "starting a snapshot");
                 request = Some((Instant::now(), total_bytes));
-                consensus.build_snapshot().await;
+                consensus.replica.build_snapshot().await;
             }
         }
     }
@@ -129,12 +129,12 @@ impl Checkpoints {
         }
         let live_bytes = self.consensus.store().stats().live_bytes;
         let retention = retention(&self.local.config, reason, self.is_log_needed(), live_bytes);
-        self.consensus.purge(retention).await
+        self.consensus.replication.purge(retention).await
     }
 
     /// Returns whether a member has to catch up. This concerns followers too, which may lead by then.
     pub(crate) fn is_log_needed(&self) -> bool {
-        self.monitor.has_absent_peer() || self.consensus.has_lagging_follower()
+        self.monitor.has_absent_peer() || self.consensus.replication.has_lagging_follower()
     }
 }
 

@@ -51,13 +51,16 @@ impl VersionRaiser {
             let step = counted_until.elapsed().min(2 * interval);
             counted_until = Instant::now();
             // A new leader first applies its predecessors' entries, which may raise the version.
-            if timeout(wait, consensus.own_term_applied()).await.is_err() {
+            if timeout(wait, consensus.replica.own_term_applied())
+                .await
+                .is_err()
+            {
                 if self.copy_window_from_leader().await {
                     wait = interval;
                 }
                 continue;
             }
-            let membership = consensus.membership();
+            let membership = consensus.replica.membership();
             let voters = membership.voters.iter().map(BTreeSet::len).min();
             let is_forming = voters.unwrap_or(0) < self.local.config.initial_voters;
             let members = membership.members.keys().copied();
@@ -80,11 +83,11 @@ impl VersionRaiser {
                     tracing::info!(%revision, "the rollback window has ended");
                 }
                 tracing::info!(%version, "raising the cluster version");
-                consensus.propose_cluster_version(version).await;
+                consensus.replication.propose_cluster_version(version).await;
             }
             if current() >= ClusterVersion::MINIMUM && !is_stamping() {
                 // The history of times starts with this entry, even if the cluster is idle.
-                let _retried = consensus.propose(Vec::new(), None).await;
+                let _retried = consensus.replication.propose(Vec::new(), None).await;
             }
             self.record_window(window).await;
             if current() < ClusterVersion::MINIMUM {
@@ -98,7 +101,7 @@ impl VersionRaiser {
 
     /// Lets this node continue the window if it becomes the leader. Returns false without a leader.
     async fn copy_window_from_leader(&self) -> bool {
-        let leader = self.consensus.leader();
+        let leader = self.consensus.election.leader();
         let Some(report) = leader.and_then(|leader| self.monitor.report(leader)) else {
             return false;
         };

@@ -8,7 +8,7 @@ use crate::raft::Consensus;
 
 /// Runs until the node stops.
 pub(crate) async fn run(consensus: Consensus, transfers: Transfers) {
-    let disk = consensus.disk();
+    let disk = consensus.log.disk();
     let timing = consensus.timing();
     let mut handover = Box::pin(Fuse::terminated());
     loop {
@@ -27,7 +27,7 @@ pub(crate) async fn run(consensus: Consensus, transfers: Transfers) {
         }
         if let Some(grade) = disk.successor_grade()
             && handover.is_terminated()
-            && consensus.is_leader()
+            && consensus.election.is_leader()
         {
             handover.set(transfers.hand_over(Reason::Disk(grade)).fuse());
         }

@@ -12,7 +12,7 @@ use crate::raft::Consensus;
 pub(crate) async fn run(consensus: Consensus, prober: Arc<Prober>) {
     loop {
         sleep(consensus.timing().duplicate_check).await;
-        if consensus.leader().is_none() {
+        if consensus.election.leader().is_none() {
             prober.halt_if_duplicate().await;
         }
     }

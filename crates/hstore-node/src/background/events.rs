@@ -23,13 +23,13 @@ pub(crate) async fn publish(
     monitor: Monitor,
     published: watch::Sender<LeaderState>,
 ) {
-    let mut changes = consensus.changes();
+    let mut changes = consensus.replica.changes();
     loop {
-        let now = consensus.reported_state(&monitor);
+        let now = consensus.election.reported_state(&monitor);
         if *published.borrow() != now {
             log_change(&published.send_replace(now.clone()), &now);
         }
-        let is_new_leader = !now.quorum && consensus.is_leader();
+        let is_new_leader = !now.quorum && consensus.election.is_leader();
         let poll = if is_new_leader { POLL_NEW_LEADER } else { POLL };
         let _elapsed = timeout_at(consensus.timing().next_tick(poll), changes.next()).await;
     }

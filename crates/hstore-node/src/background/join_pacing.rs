@@ -64,7 +64,7 @@ impl JoinPacing {
             let period = if was_pacing { TICK } else { IDLE_POLL };
             consensus.timing().tick(period).await;
             let now = Instant::now();
-            let members = consensus.join_progress();
+            let members = consensus.replication.join_progress();
             joins.retain(|node, _| members.contains_key(node));
             let grants = members.into_iter().filter_map(|(node, progress)| {
                 let report = self.monitor.report(node);
@@ -80,7 +80,7 @@ impl JoinPacing {
                 let join = joins.get_mut(&node)?;
                 join.take_if(|join| join.is_over(&progress, now));
                 let grant = join.as_mut()?.grant(progress, now);
-                grant.filter(|_| consensus.is_responsive(node))
+                grant.filter(|_| consensus.replica.is_responsive(node))
             });
             let grant = grants.min();
             self.queue.throttle.grant(grant);
@@ -98,13 +98,14 @@ impl JoinPacing {
     /// Interrupts a copy to a replica if this node needs the space of the replaced data that it retains.
     fn limit_copy(&self, node: NodeId, progress: &LearnerProgress) {
         let sent = progress.snapshot;
-        let newest = self.consensus.snapshot_log_id();
+        let newest = self.consensus.log.snapshot_log_id();
         if sent.received < sent.len
             && newest.is_some_and(|id| id.index.0 > sent.index)
             && (self.capacity.is_disk_low() || self.capacity.is_near_quota())
         {
             tracing::warn!(%node, "postponing a snapshot for a replica: the disk or the quota is nearly full");
             self.consensus
+                .log
                 .postpone_snapshot(node, Instant::now() + COPY_PAUSE);
         }
     }

@@ -29,15 +29,15 @@ impl LeaderCheck {
 
     async fn check_quorum(&self) {
         let timing = self.consensus.timing();
-        let mut changes = self.consensus.changes();
+        let mut changes = self.consensus.replica.changes();
         let mut quorum_lost: Option<Instant> = None;
         loop {
-            if !self.consensus.is_leader() {
+            if !self.consensus.election.is_leader() {
                 quorum_lost = None;
                 changes.next().await;
                 continue;
             }
-            let state = self.consensus.leader_state();
+            let state = self.consensus.election.leader_state();
             if state.quorum {
                 quorum_lost = None;
                 if state.membership.is_voter(self.consensus.node()) {
@@ -55,7 +55,7 @@ impl LeaderCheck {
                 };
                 if quorum_lost.get_or_insert_with(Instant::now).elapsed() >= grace {
                     tracing::warn!(term = %state.term, "stepping down: no response from a majority");
-                    self.consensus.step_down().await;
+                    self.consensus.election.step_down().await;
                 }
             }
             timing.tick(timing.leader_check).await;
@@ -67,18 +67,19 @@ impl LeaderCheck {
     /// A demoted node may campaign until it knows that its demotion is committed, because the others
     /// may need its log. A crash can erase that knowledge, and openraft lets the winner lead forever.
     async fn transfer_to_voter(&self, membership: &Membership) {
-        let is_applied = self.consensus.applied().borrow().membership.log_id == membership.log_id;
+        let is_applied =
+            self.consensus.apply.applied().borrow().membership.log_id == membership.log_id;
         if is_applied && !membership.is_joint() {
             let _retried = self.transfers.hand_over(Reason::Learner).await;
         }
     }
 
     async fn check_fitness(&self) {
-        let fitness = &self.consensus.fitness;
+        let fitness = &self.consensus.election.fitness;
         let timing = self.consensus.timing();
-        let mut changes = self.consensus.changes();
+        let mut changes = self.consensus.replica.changes();
         loop {
-            if !self.consensus.is_leader() {
+            if !self.consensus.election.is_leader() {
                 changes.next().await;
                 continue;
             }
@@ -111,12 +112,12 @@ impl LeaderCheck {
 
 /// Sends heartbeats at the configured interval while this node leads. Runs until the node stops.
 pub(crate) async fn send_heartbeats(consensus: Consensus, local: Arc<LocalMember>) {
-    let mut changes = consensus.changes();
-    let mut settings = consensus.settings();
+    let mut changes = consensus.replica.changes();
+    let mut settings = consensus.apply.settings();
     loop {
-        let is_leader = consensus.is_leader();
+        let is_leader = consensus.election.is_leader();
         if is_leader {
-            consensus.send_heartbeats().await;
+            consensus.replication.send_heartbeats().await;
         }
         tokio::select! {
             // Every branch has the same effect; a fixed order keeps simulations repeatable.

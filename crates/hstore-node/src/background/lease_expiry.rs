@@ -33,14 +33,14 @@ pub(crate) struct LeaseExpiry {
 impl LeaseExpiry {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let clock = self.consensus.lease_clock().clone();
+        let clock = self.consensus.apply.lease_clock().clone();
         let mut next_expiry = clock.next_expiry();
-        let mut changes = self.consensus.changes();
+        let mut changes = self.consensus.replica.changes();
         let mut renewal_log = RenewalLog::new(self.consensus.clone(), self.renewer.clone());
         loop {
             let expiry = *next_expiry.borrow_and_update();
             let wait = match expiry {
-                Some(expiry) if self.consensus.leads_quorum() => {
+                Some(expiry) if self.consensus.election.leads_quorum() => {
                     time_until_due(&clock, expiry, self.consensus.store().lease_clock().0)
                         .min(renewal_log.time_until_due())
                 }
@@ -60,7 +60,7 @@ impl LeaseExpiry {
                 () = self.renewer.backlog_grew() => continue,
                 () = sleep(wait) => {}
             }
-            if !self.consensus.leads_quorum() {
+            if !self.consensus.election.leads_quorum() {
                 continue;
             }
             // This comes first, because an open lease cannot expire.

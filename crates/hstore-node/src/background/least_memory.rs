@@ -37,7 +37,7 @@ impl LeastMemory {
                 continue;
             }
             let current = store.least_memory();
-            let membership = consensus.membership();
+            let membership = consensus.replica.membership();
             let voters = membership
                 .members
                 .iter()

@@ -43,7 +43,7 @@ impl LinkCheck {
     /// Returns the peers that respond and are voters, are behind, or were faulty. A learner has no
     /// part in a failover, and a cluster may have many, so it tests no link by itself.
     fn targets(&self) -> BTreeSet<NodeId> {
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let mut targets: BTreeSet<NodeId> = self.monitor.faulty_links().into_keys().collect();
         if membership.is_voter(self.consensus.node()) {
             targets.extend(membership.members.keys().filter(|peer| {
@@ -61,7 +61,7 @@ impl LinkCheck {
         if !is_behind || self.monitor.faulty_links().contains_key(&peer) {
             return false;
         }
-        if !self.consensus.is_leader() {
+        if !self.consensus.election.is_leader() {
             return true;
         }
         let before = self.rpc.delivered_bytes(peer);
@@ -96,6 +96,7 @@ impl LinkCheck {
         {
             let name = self
                 .consensus
+                .replica
                 .recorded_member(peer)
                 .unwrap_or_default()
                 .name;
@@ -118,9 +119,10 @@ pub(super) fn update_fitness(consensus: &Consensus, monitor: &Monitor) {
             .is_some_and(|it| it.faulty_links.contains(&own.0));
         !outbound.contains_key(&peer) && !is_inbound_faulty
     };
-    let membership = consensus.membership();
+    let membership = consensus.replica.membership();
     let is_poorly_linked = membership.is_voter(own) && !membership.is_quorum(is_intact);
     consensus
+        .election
         .fitness
         .is_poorly_linked
         .store(is_poorly_linked, Ordering::Relaxed);

@@ -32,7 +32,7 @@ pub(crate) struct PreferredLeader {
 impl PreferredLeader {
     /// Runs until the node stops. A change of the priorities forgets all losses.
     pub(crate) async fn run(self) {
-        let mut settings = self.consensus.settings();
+        let mut settings = self.consensus.apply.settings();
         loop {
             let priorities = LeaderPriorities::read(settings.borrow().options());
             let changed =
@@ -54,13 +54,13 @@ impl PreferredLeader {
         let me = self.consensus.node();
         let mut losses = Losses::default();
         let mut healthy_since = BTreeMap::<NodeId, Instant>::new();
-        let mut last_leader = consensus.leader();
+        let mut last_leader = consensus.election.leader();
         loop {
-            let applied = consensus.applied().borrow().index();
+            let applied = consensus.apply.applied().borrow().index();
             // An interruption resets a voter's links for longer than this, so none goes unnoticed.
             sleep(consensus.timing().lease).await;
-            let leader = consensus.leader();
-            let membership = consensus.membership();
+            let leader = consensus.election.leader();
+            let membership = consensus.replica.membership();
             let priority = |node| priorities.of(membership.members.get(&node));
             if let Some(leader) = leader
                 && let Some(former) = last_leader.replace(leader)
@@ -82,7 +82,10 @@ impl PreferredLeader {
                 .filter(|(node, since)| since.elapsed() >= losses.wait(**node, priority(me)))
                 .map(|(node, _)| *node)
                 .collect();
-            if stable.is_empty() || consensus.is_changing() || self.members.is_leaving() {
+            if stable.is_empty()
+                || consensus.reconfiguration.is_changing()
+                || self.members.is_leaving()
+            {
                 continue;
             }
             match self

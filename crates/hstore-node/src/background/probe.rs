@@ -26,7 +26,7 @@ pub(crate) struct Probes {
 impl Probes {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let mut changes = self.consensus.changes();
+        let mut changes = self.consensus.replica.changes();
         let mut probes = FuturesUnordered::new();
         let mut in_flight = BTreeSet::new();
         let mut unreachable = BTreeSet::new();
@@ -37,14 +37,17 @@ impl Probes {
             if now >= due {
                 let timing = self.consensus.timing();
                 due = timing.next_tick(timing.probe_interval);
-                let state = self.consensus.leader_state();
+                let state = self.consensus.election.leader_state();
                 self.consensus.cluster_clock().set_voters(&state.membership);
                 let targets = targets(self.consensus.node(), &state);
                 self.monitor.track(&targets);
                 self.prober.rpc.directory().retain_outdated(&targets);
                 update_fitness(&self.consensus, &self.monitor);
-                self.consensus
-                    .compare_sync_times(&state.membership, &self.monitor, &mut sync_time);
+                self.consensus.election.compare_sync_times(
+                    &state.membership,
+                    &self.monitor,
+                    &mut sync_time,
+                );
                 unreachable.retain(|peer| targets.contains(peer));
                 for peer in targets.into_iter().filter(|peer| in_flight.insert(*peer)) {
                     probes.push(self.probe(peer, now));
@@ -95,11 +98,17 @@ impl Probes {
             }
             let is_adaptive = !report.needs_full_timeout;
             self.consensus
+                .election
                 .record_probe(peer, sent.elapsed(), is_adaptive);
         }
         let error = result.as_ref().err().cloned();
         self.monitor.record_outbound(peer, sent, result.ok());
-        let member = || self.consensus.recorded_member(peer).unwrap_or_default();
+        let member = || {
+            self.consensus
+                .replica
+                .recorded_member(peer)
+                .unwrap_or_default()
+        };
         if let Some(error) = error {
             if self.monitor.is_unreachable(peer) && unreachable.insert(peer) {
                 let name = member().name;
@@ -108,7 +117,7 @@ impl Probes {
             }
         } else if unreachable.remove(&peer) {
             tracing::info!(%peer, name = member().name, "peer is reachable again");
-            self.consensus.resume_replication(peer).await;
+            self.consensus.replication.resume_replication(peer).await;
         }
     }
 }

@@ -107,7 +107,7 @@ impl Quota {
             return Vec::new();
         }
         let notices = self.consensus.store().notices();
-        let membership = consensus.membership();
+        let membership = consensus.replica.membership();
         let mut own_quota = self.check_quota();
         if self.local.config.is_replica && !membership.is_voter(me) {
             // It may be late to compact, which must not stop the voters' writes.
@@ -118,7 +118,7 @@ impl Quota {
         if self.capacity.is_index_full.load(Ordering::Relaxed) {
             own_quota = Verdict::Raise;
         }
-        let leads = consensus.leads_quorum();
+        let leads = consensus.election.leads_quorum();
         let space = |node| {
             if node == me {
                 PeerSpace::Reported(own_space)
@@ -127,7 +127,9 @@ impl Quota {
             }
         };
         let disks = if leads {
-            let is_active = |node| consensus.is_responsive(node) || consensus.is_newly_elected();
+            let is_active = |node| {
+                consensus.replica.is_responsive(node) || consensus.election.is_newly_elected()
+            };
             disk_verdict(&membership.voters, |node| {
                 if is_active(node) {
                     space(node)

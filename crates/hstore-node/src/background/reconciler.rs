@@ -100,8 +100,8 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     pub(crate) fn new(parts: ReconcilerParts, identity: Identity) -> Reconciler {
         Reconciler {
-            applied: parts.consensus.applied(),
-            settings: parts.consensus.settings(),
+            applied: parts.consensus.apply.applied(),
+            settings: parts.consensus.apply.settings(),
             active_settings: None,
             is_upgraded: false,
             drift_since: None,
@@ -115,7 +115,7 @@ impl Reconciler {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut changes = self.parts.consensus.changes();
+        let mut changes = self.parts.consensus.replica.changes();
         loop {
             self.reconcile().await;
             tokio::select! {
@@ -128,11 +128,11 @@ impl Reconciler {
     }
 
     async fn reconcile(&mut self) {
-        if let Some(error) = self.parts.consensus.fatal_error() {
+        if let Some(error) = self.parts.consensus.replica.fatal_error() {
             self.parts.shutdown.trigger(StopReason::Internal(error));
             return;
         }
-        let state = self.parts.consensus.leader_state();
+        let state = self.parts.consensus.election.leader_state();
         self.apply_settings();
         self.update_directory(&state);
         self.update_history(&state).await;
@@ -230,7 +230,7 @@ impl Reconciler {
         let parts = &self.parts;
         let members = &state.membership.members;
         if state.term.0 == 0
-            || parts.consensus.is_fenced()
+            || parts.consensus.replica.is_fenced()
             || !members.contains_key(&self.identity.node)
         {
             return;
@@ -289,7 +289,7 @@ impl Reconciler {
     async fn finish_joint(&mut self, state: &LeaderState) {
         let orphaned = state.role == Role::Leader
             && state.membership.is_joint()
-            && !self.parts.consensus.is_changing();
+            && !self.parts.consensus.reconfiguration.is_changing();
         if !orphaned {
             self.joint_since = None;
             return;
@@ -299,7 +299,11 @@ impl Reconciler {
             return;
         }
         tracing::info!("finishing an interrupted membership change");
-        let finishing = self.parts.consensus.finish_joint(&state.membership);
+        let finishing = self
+            .parts
+            .consensus
+            .reconfiguration
+            .finish_joint(&state.membership);
         // The next pass checks the result.
         let _result = timeout(ACTION_TIMEOUT, finishing).await;
         self.joint_since = None;
@@ -325,7 +329,11 @@ impl Reconciler {
             match parts.router.report_addresses(current, deadline).await {
                 Ok(()) => {}
                 Err(error) if error.code() == ErrorCode::DataInUse => {
-                    let address = parts.consensus.recorded_address(node).unwrap_or_default();
+                    let address = parts
+                        .consensus
+                        .replica
+                        .recorded_address(node)
+                        .unwrap_or_default();
                     parts.shutdown.halt(Halt::Duplicate(address));
                 }
                 Err(error) => tracing::warn!("failed to report the new addresses: {error}"),

@@ -20,11 +20,12 @@ const SCAN_DELAY: Duration = Duration::from_millis(100);
 /// may have applied entries that the log does not contain.
 pub(crate) async fn run(consensus: Consensus, barrier: Arc<ReadBarrier>, trusts_log: bool) {
     let catch_up = async {
-        let mut changes = consensus.changes();
+        let mut changes = consensus.replica.changes();
         loop {
             // Long, because a new attempt would have to reach a newer read index.
             let deadline = Instant::now() + Duration::from_mins(1);
-            if consensus.leader().is_some() && barrier.reads.ready(deadline).await.is_ok() {
+            if consensus.election.leader().is_some() && barrier.reads.ready(deadline).await.is_ok()
+            {
                 return barrier.mark_recovered(Recovered::Everything);
             }
             let _elapsed = timeout(POLL, changes.next()).await;
@@ -33,7 +34,7 @@ pub(crate) async fn run(consensus: Consensus, barrier: Arc<ReadBarrier>, trusts_
     let check_auth = async {
         sleep(SCAN_DELAY).await;
         tracing::info!("catching up with the cluster before serving data");
-        if trusts_log && !consensus.has_unapplied_auth_change().await {
+        if trusts_log && !consensus.apply.has_unapplied_auth_change().await {
             barrier.mark_recovered(Recovered::Auth);
         }
         pending::<()>().await;
@@ -41,7 +42,7 @@ pub(crate) async fn run(consensus: Consensus, barrier: Arc<ReadBarrier>, trusts_
     tokio::select! {
         // A fenced node never recovers.
         biased;
-        _ = consensus.fenced() => {}
+        _ = consensus.replica.fenced() => {}
         () = catch_up => {
             let revision = consensus.store().revision();
             tracing::info!(%revision, "caught up; serving data");

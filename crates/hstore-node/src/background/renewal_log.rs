@@ -62,7 +62,7 @@ impl RenewalLog {
         }
         let consensus = &self.consensus;
         let renewer = &self.renewer;
-        let _elapsed = timeout(LOG_INTERVAL, consensus.own_term_applied()).await;
+        let _elapsed = timeout(LOG_INTERVAL, consensus.replica.own_term_applied()).await;
         let leader = renewer.leadership().ok_or(NodeError::NoQuorum)?;
         let started_at = Instant::now();
         if self.taken_over != Some(leader) {
@@ -86,7 +86,7 @@ impl RenewalLog {
     async fn append(&self, command: Command) -> Result<(), NodeError> {
         let bytes = Proposal::new(Principal::Node, command).encode();
         let node = self.consensus.node();
-        let appending = self.consensus.propose(vec![&bytes], None);
+        let appending = self.consensus.replication.propose(vec![&bytes], None);
         match self.renewer.while_leader(node, appending).await {
             Some(Ok(_outcomes)) => Ok(()),
             Some(Err(_)) | None => Err(NodeError::OutcomeUnknown),

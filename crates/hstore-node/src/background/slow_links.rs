@@ -28,11 +28,11 @@ impl SlowLinkCheck {
     pub(crate) async fn run(self) {
         loop {
             let started_at = Instant::now();
-            let appended = self.consensus.appended_bytes();
+            let appended = self.consensus.log.appended_bytes();
             let before = self.lagging_members();
             sleep(PERIOD).await;
             let rate = |bytes: u64| bytes / started_at.elapsed().as_secs();
-            let written = rate(self.consensus.appended_bytes() - appended);
+            let written = rate(self.consensus.log.appended_bytes() - appended);
             let slow = self
                 .lagging_members()
                 .into_iter()
@@ -40,7 +40,7 @@ impl SlowLinkCheck {
                     let received = rate(delivered.checked_sub(*before.get(&node)?)?);
                     // A member that receives nothing has another problem.
                     (1..written).contains(&received).then_some(SlowLink {
-                        name: self.consensus.recorded_member(node)?.name,
+                        name: self.consensus.replica.recorded_member(node)?.name,
                         written_bytes_per_second: written,
                         received_bytes_per_second: received,
                     })
@@ -53,9 +53,9 @@ impl SlowLinkCheck {
     fn lagging_members(&self) -> BTreeMap<NodeId, u64> {
         let is_behind = |node: &NodeId| {
             let report = self.monitor.report(*node);
-            self.consensus.is_leader() && report.is_some_and(|it| !it.is_caught_up)
+            self.consensus.election.is_leader() && report.is_some_and(|it| !it.is_caught_up)
         };
-        let members = self.consensus.membership().members.into_keys();
+        let members = self.consensus.replica.membership().members.into_keys();
         members
             .filter(is_behind)
             .map(|node| (node, self.rpc.delivered_bytes(node)))

@@ -95,7 +95,7 @@ impl<'a> MemoryGuard<'a> {
 
     /// Returns whether the peers that are up have had time to respond since this node started.
     fn has_met_peers(&mut self) -> bool {
-        if self.consensus.leader().is_some() {
+        if self.consensus.election.leader().is_some() {
             self.led_since.get_or_insert_with(Instant::now);
         }
         let limit = self.consensus.timing().connect;
@@ -118,10 +118,10 @@ impl<'a> MemoryGuard<'a> {
         let is_too_large =
             |bytes| bytes / REFUSAL_PERCENT > self.local.config.index_bytes_max / 100;
         let is_small = matches!(role, Role::Small { .. });
-        let was_out = self.consensus.is_out_of_memory();
+        let was_out = self.consensus.election.is_out_of_memory();
         let expected_bytes = self.leader_report().map(|it| it.index_peak_bytes as usize);
         let is_out = is_small && expected_bytes.map_or(was_out, is_too_large);
-        let fitness = &self.consensus.fitness;
+        let fitness = &self.consensus.election.fitness;
         fitness
             .is_short_of_memory
             .store(is_out || is_small && is_full, Relaxed);
@@ -139,10 +139,10 @@ impl<'a> MemoryGuard<'a> {
     /// Publishes the largest index that this node's log leads through. As the leader, removes that
     /// part of the log if it keeps a voter out.
     pub(super) async fn update_peak(&mut self, usage: &IndexUsage) {
-        let applied = self.consensus.applied().borrow().index().0;
+        let applied = self.consensus.apply.applied().borrow().index().0;
         let peak = self
             .peaks
-            .record(applied, usage.bytes, self.consensus.purged_index());
+            .record(applied, usage.bytes, self.consensus.log.purged_index());
         self.capacity.index_peak_bytes.store(peak.bytes, Relaxed);
         let has_shrunk = !usage.is_sweeping && peak.bytes / 5 > usage.bytes / 4;
         let is_out = |node: &NodeId| {
@@ -150,23 +150,30 @@ impl<'a> MemoryGuard<'a> {
                 .report(*node)
                 .is_some_and(|it| it.is_out_of_memory)
         };
-        if !has_shrunk || !self.consensus.is_leader() || !self.memories.keys().any(is_out) {
+        if !has_shrunk || !self.consensus.election.is_leader() || !self.memories.keys().any(is_out)
+        {
             return;
         }
         if self
             .consensus
+            .log
             .snapshot_log_id()
             .is_none_or(|id| id.index.0 < peak.until)
         {
             // openraft ignores the request while a build is in progress.
-            self.consensus.build_snapshot().await;
-        } else if let Err(error) = self.consensus.purge(LogRetention::default()).await {
+            self.consensus.replica.build_snapshot().await;
+        } else if let Err(error) = self
+            .consensus
+            .replication
+            .purge(LogRetention::default())
+            .await
+        {
             tracing::debug!(%error, "failed to purge the log for a small voter");
         }
     }
 
     fn leader_report(&self) -> Option<Report> {
-        self.monitor.report(self.consensus.leader()?)
+        self.monitor.report(self.consensus.election.leader()?)
     }
 }
 

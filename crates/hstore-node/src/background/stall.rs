@@ -33,14 +33,14 @@ pub(crate) struct StallCheck {
 impl StallCheck {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let mut changes = self.consensus.changes();
+        let mut changes = self.consensus.replica.changes();
         loop {
-            if !self.consensus.is_leader() {
+            if !self.consensus.election.is_leader() {
                 changes.next().await;
                 continue;
             }
-            self.watch_term(self.consensus.term()).await;
-            self.consensus.set_replication_stalled(false);
+            self.watch_term(self.consensus.replica.term()).await;
+            self.consensus.replication.set_replication_stalled(false);
             self.blocking_voters.lock().clear();
         }
     }
@@ -51,7 +51,7 @@ impl StallCheck {
         let mut voters = BTreeMap::<NodeId, Progress>::new();
         let mut giving_way = Box::pin(Fuse::terminated());
         let mut retry_in = Duration::ZERO;
-        while consensus.is_leader() && consensus.term() == term {
+        while consensus.election.is_leader() && consensus.replica.term() == term {
             tokio::select! {
                 // Sampling continues while a successor is tested.
                 biased;
@@ -59,10 +59,10 @@ impl StallCheck {
                 () = timing.tick(timing.leader_check) => {}
             }
             retry_in = retry_in.saturating_sub(timing.leader_check);
-            let membership = consensus.membership();
-            let last = consensus.last_index();
+            let membership = consensus.replica.membership();
+            let last = consensus.replica.last_index();
             voters.retain(|node, _| membership.is_voter(*node));
-            for (node, matched) in consensus.matched_indexes() {
+            for (node, matched) in consensus.replica.matched_indexes() {
                 if node != consensus.node() && membership.is_voter(node) {
                     let position = Position {
                         matched,
@@ -81,8 +81,8 @@ impl StallCheck {
             };
             let is_stalled = stalled_for(timing.voter_stall)
                 .iter()
-                .any(|it| consensus.is_responsive(*it));
-            if consensus.set_replication_stalled(is_stalled) && is_stalled {
+                .any(|it| consensus.replica.is_responsive(*it));
+            if consensus.replication.set_replication_stalled(is_stalled) && is_stalled {
                 self.monitor.record_stall();
             }
             let mut blocking = stalled_for(timing.commit_stall);

@@ -58,14 +58,21 @@ impl StoreMaintenance {
         let mut flushed_at = Instant::now();
         let mut flushed: Option<LogId> = None;
         let mut flushed_log_bytes = 0;
-        let mut changes = self.consensus.changes();
-        let mut voters = self.consensus.applied().borrow().membership.voters.clone();
+        let mut changes = self.consensus.replica.changes();
+        let mut voters = self
+            .consensus
+            .apply
+            .applied()
+            .borrow()
+            .membership
+            .voters
+            .clone();
         loop {
             let due = self.consensus.timing().next_tick(FLUSH_POLL);
             let _elapsed = timeout_at(due, changes.next()).await;
             // A flush raises the watermark. Without that evidence, a former sole voter whose log
             // loses the change would continue alone.
-            let membership = self.consensus.applied().borrow().membership.clone();
+            let membership = self.consensus.apply.applied().borrow().membership.clone();
             let has_new_voters = membership.voters != voters && membership.members.len() > 1;
             voters.clone_from(&membership.voters);
             let store = self.consensus.store().clone();
@@ -77,7 +84,7 @@ impl StoreMaintenance {
                 _ => FLUSH_AFTER,
             };
             let is_old = flushed_at.elapsed() >= age_max && stats.applied != flushed;
-            let log_bytes = self.consensus.appended_bytes();
+            let log_bytes = self.consensus.log.appended_bytes();
             let new_bytes = stats.write_buffer_bytes.max(log_bytes - flushed_log_bytes);
             let is_due = is_old && new_bytes >= store.lease_count() * LEASE_BYTES;
             if !is_large && !is_due && !has_new_voters {
@@ -120,7 +127,7 @@ impl StoreMaintenance {
             }
             if store.needs_checkpoint() {
                 // openraft ignores the request while a build is in progress.
-                self.consensus.build_snapshot().await;
+                self.consensus.replica.build_snapshot().await;
                 sleep(CHECKPOINT_POLL).await;
                 continue;
             }

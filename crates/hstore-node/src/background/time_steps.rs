@@ -19,8 +19,8 @@ pub(crate) async fn run(consensus: Consensus) {
             .timing()
             .tick(consensus.timing().probe_interval)
             .await;
-        let lease = consensus.lease_clock().now();
-        let term = Some(consensus.term());
+        let lease = consensus.apply.lease_clock().now();
+        let term = Some(consensus.replica.term());
         clock.confirm_step(|now_ms| store.time_deviation_ms(now_ms, lease) <= STEP_MIN_MS);
         let now = clock.now();
         let is_outdated = store.cluster_version() >= ClusterVersion::CLUSTER_TIME
@@ -30,8 +30,12 @@ pub(crate) async fn run(consensus: Consensus) {
             && store.is_time_uncertain().is_some()
             && store.time_deviation_ms(now.now_ms(), lease) > DOWNTIME_MS_MIN;
         let is_due = is_outdated || now.is_agreed && (was_down || clock.has_stepped());
-        if is_due && store.stamp_clock().is_some() && consensus.leads_quorum() {
-            let is_logged = consensus.propose(Vec::new(), None).await.is_ok();
+        if is_due && store.stamp_clock().is_some() && consensus.election.leads_quorum() {
+            let is_logged = consensus
+                .replication
+                .propose(Vec::new(), None)
+                .await
+                .is_ok();
             logged_term = term.filter(|_| is_logged && now.is_agreed);
         }
     }

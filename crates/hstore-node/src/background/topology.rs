@@ -33,6 +33,7 @@ impl TopologyPublisher {
                 && self.consensus.store().cluster_version() >= ClusterVersion::MINIMUM
                 && self
                     .consensus
+                    .replica
                     .recorded_member(self.consensus.node())
                     .is_some()
             {

@@ -255,8 +255,8 @@ impl Waiter {
                     // This node now has the claim's key, so any revision in which that is the oldest
                     // proves the grant. A follower cannot tell how far it is behind, so it could grant
                     // a lock that has long expired.
-                    let is_current =
-                        self.shared.consensus.leads_quorum() && self.shared.members.is_caught_up();
+                    let is_current = self.shared.consensus.election.leads_quorum()
+                        && self.shared.members.is_caught_up();
                     consistency = if is_current {
                         Consistency::Serializable
                     } else {

@@ -48,7 +48,7 @@ impl Renewer {
 
     /// Renews a batch on the leader. Returns `None` if that failed or the leader changed.
     pub(super) async fn renew(&self, request: RenewRequest) -> Option<RenewResponse> {
-        let leader = self.consensus.leader()?;
+        let leader = self.consensus.election.leader()?;
         let deadline = Instant::now() + self.consensus.timing().read_round;
         let renewing = async {
             if leader == self.consensus.node() {
@@ -111,7 +111,7 @@ impl Renewer {
             .confirmer
             .index_for(from, request.term, &request.witnesses)
             .await?;
-        let mut applied = self.consensus.applied();
+        let mut applied = self.consensus.apply.applied();
         let caught_up = applied.wait_for(|applied| index.is_reached(applied.last));
         timeout_at(deadline, caught_up).await.ok()?.ok().map(drop)
     }
@@ -120,7 +120,7 @@ impl Renewer {
     fn record(&self, request: &RenewRequest) -> Option<RenewResponse> {
         // A later leader's read index would have made this node apply an entry of that leader.
         let leader = self.leadership()?;
-        let now = self.consensus.lease_clock().now();
+        let now = self.consensus.apply.lease_clock().now();
         self.consensus.store().try_with_machine(|machine| {
             let mut unlogged = self.unlogged.lock();
             let has_taken_over = unlogged.leader() == leader && machine.lease_leader() == leader;
@@ -161,7 +161,7 @@ impl Renewer {
     }
 
     async fn request_age(&self, request: AgeRequest) -> Option<AgeResponse> {
-        let leader = self.consensus.leader()?;
+        let leader = self.consensus.election.leader()?;
         if leader == self.consensus.node() {
             return self.local_age(request);
         }
@@ -184,7 +184,7 @@ impl Renewer {
             term: Term(request.term),
             node: NodeId(request.node),
         };
-        let now = self.consensus.lease_clock().now();
+        let now = self.consensus.apply.lease_clock().now();
         let read = |machine: &Machine| {
             let unlogged = self.unlogged.lock();
             let applied = machine.lease_leader();
@@ -207,11 +207,11 @@ impl Renewer {
     /// its current term.
     pub(crate) fn leadership(&self) -> Option<LeaderId> {
         let consensus = &self.consensus;
-        let last = consensus.applied().borrow().last?;
+        let last = consensus.apply.applied().borrow().last?;
         let term = last.term;
         let node = last.leader;
-        let leads = consensus.leads_quorum() && node == consensus.node();
-        (leads && term == consensus.term()).then_some(LeaderId { term, node })
+        let leads = consensus.election.leads_quorum() && node == consensus.node();
+        (leads && term == consensus.replica.term()).then_some(LeaderId { term, node })
     }
 
     /// Prepares for the takeover by `leader`, which covers the renewals of earlier terms.
@@ -234,7 +234,7 @@ impl Renewer {
     /// Builds the command that logs all renewals so far. Call [`Renewer::on_logged`] if it is
     /// applied, before building the next one.
     pub(crate) fn command(&self) -> LogRenewals {
-        let now = self.consensus.lease_clock().now();
+        let now = self.consensus.apply.lease_clock().now();
         self.unlogged.lock().command(now)
     }
 

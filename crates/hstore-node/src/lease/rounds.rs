@@ -95,7 +95,7 @@ impl RenewalRounds {
                         let late = self.rx.recv_many(&mut batch, ROUND_RENEWALS_MAX - count);
                         let _count = late.now_or_never();
                     }
-                    overlap.on_start(self.renewer.consensus.round_trip());
+                    overlap.on_start(self.renewer.consensus.replica.round_trip());
                     in_flight.push(round(&self.renewer, std::mem::take(&mut batch)));
                 }
             }
@@ -107,7 +107,7 @@ impl RenewalRounds {
 async fn round(renewer: &Renewer, mut batch: Vec<Renewal>) -> Option<Instant> {
     let consensus = &renewer.consensus;
     let started_at = Instant::now();
-    let now = consensus.lease_clock().now();
+    let now = consensus.apply.lease_clock().now();
     // The local state predicts which leases the leader would decline, and saves them a round trip.
     // Below cluster version 2, that is all of them.
     let store = consensus.store();

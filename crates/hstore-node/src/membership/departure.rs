@@ -103,7 +103,7 @@ impl Members {
         let deadline = Instant::now() + REPAIR_RETRY;
         loop {
             let leaving = self.obtain(Departure::Repair).await?;
-            if !self.consensus.is_leader() {
+            if !self.consensus.election.is_leader() {
                 return Ok(leaving);
             }
             if Instant::now() >= deadline {
@@ -170,7 +170,7 @@ impl Members {
             let reason = "this node is not in service";
             return Err(Rejection::new(ErrorCode::NoQuorum, reason));
         }
-        Ok(encode_membership(&self.consensus.membership()))
+        Ok(encode_membership(&self.consensus.replica.membership()))
     }
 
     fn is_in_service(&self) -> bool {
@@ -178,17 +178,17 @@ impl Members {
     }
 
     fn can_serve(&self) -> bool {
-        let leader = self.consensus.leader();
+        let leader = self.consensus.election.leader();
         leader.is_some_and(|leader| !self.monitor.is_inbound_only(leader))
-            && !self.consensus.is_fenced()
+            && !self.consensus.replica.is_fenced()
             && self.is_caught_up()
-            && !self.consensus.disk().is_worse_than_others()
+            && !self.consensus.log.disk().is_worse_than_others()
     }
 
     /// Polls the voters, and returns whether their responses permit the departure.
     async fn poll(&self, departure: Departure<'_>, counts_itself: bool) -> bool {
         let asker = self.consensus.node();
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let nodes = membership.members.keys().copied();
         let mut responses: FuturesUnordered<_> = nodes
             .filter(|node| *node != asker && membership.is_voter(*node))
@@ -196,7 +196,7 @@ impl Members {
             .collect();
         let mut poll = Poll {
             asker,
-            has_leader: self.consensus.leader().is_some(),
+            has_leader: self.consensus.election.leader().is_some(),
             membership,
             responding: BTreeSet::from([asker]),
             in_service: counts_itself.then_some(asker).into_iter().collect(),

@@ -50,7 +50,7 @@ impl Examiner {
         if reason != Reason::Stalled {
             // A transfer pauses the writes until the successor has the whole log, and fails if that
             // takes a lease. This test comes last, so that its result still holds.
-            let replicated = self.consensus.replicated_to(node);
+            let replicated = self.consensus.replication.replicated_to(node);
             let timing = self.consensus.timing();
             timeout(timing.with_sync(timing.lease), replicated)
                 .await
@@ -91,11 +91,11 @@ impl Examiner {
     /// with new connections and large packets. If it needs a majority without that leader, their
     /// disks must work too, because slow disks also keep a leader from committing.
     pub(crate) async fn could_lead(&self, leader: NodeId, excludes_leader: bool) -> bool {
-        if self.consensus.avoids_leadership() {
+        if self.consensus.election.avoids_leadership() {
             return false;
         }
         let own = self.consensus.node();
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let directory = self.rpc.directory();
         let limit = self.consensus.timing().append;
         let test = |voter| async move {

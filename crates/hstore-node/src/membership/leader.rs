@@ -87,7 +87,7 @@ impl Members {
 
     /// Returns the membership if this node leads with a quorum and no change is in progress.
     fn stable_membership(&self) -> Result<Membership, OpError> {
-        let state = self.consensus.leader_state();
+        let state = self.consensus.election.leader_state();
         if state.role != Role::Leader || !state.quorum || state.membership.is_joint() {
             return Err(OpError::Retry);
         }
@@ -102,13 +102,23 @@ impl Members {
         let Some(known) = membership.members.get(&node) else {
             self.check_not_removed(&membership, node)?;
             self.check_allocated(node)?;
-            commit(self.consensus.add_learner(&membership, node, member)).await?;
+            commit(
+                self.consensus
+                    .reconfiguration
+                    .add_learner(&membership, node, member),
+            )
+            .await?;
             return Ok(JoinProgress::Learner);
         };
         check_incarnation(known, &member)?;
         if *known != member {
             let updates = BTreeMap::from([(node, member)]);
-            commit(self.consensus.update_members(&membership, updates)).await?;
+            commit(
+                self.consensus
+                    .reconfiguration
+                    .update_members(&membership, updates),
+            )
+            .await?;
             return Ok(JoinProgress::Learner);
         }
         if membership.is_voter(node) {
@@ -120,7 +130,7 @@ impl Members {
         let mut old_ids = same_name_ids(&membership, node, &member).into_iter();
         let is_replica =
             self.monitor.is_replica(node) && !old_ids.any(|id| membership.is_voter(id));
-        match self.consensus.replication_lag(node) {
+        match self.consensus.replica.replication_lag(node) {
             Some(_) if self.is_ready(node) && (is_replica || self.stays_learner(node)) => {
                 self.remove_old_ids(&membership, node, &member).await?;
                 Ok(JoinProgress::AwaitingPromotion)
@@ -132,7 +142,7 @@ impl Members {
             }
             Some(behind) => Ok(JoinProgress::CatchingUp { behind }),
             None => Ok(JoinProgress::CatchingUp {
-                behind: self.consensus.last_index().0,
+                behind: self.consensus.replica.last_index().0,
             }),
         }
     }
@@ -146,7 +156,7 @@ impl Members {
         if !is_outdated {
             return Ok(());
         }
-        commit(self.consensus.remove(membership, node)).await?;
+        commit(self.consensus.reconfiguration.remove(membership, node)).await?;
         Err(OpError::Rejected(NodeError::refused(
             ErrorCode::FormatTooNew,
             format!(
@@ -158,7 +168,7 @@ impl Members {
 
     /// Returns whether a node remains a learner until it is explicitly promoted.
     pub(crate) fn stays_learner(&self, node: NodeId) -> bool {
-        match self.consensus.settings().borrow().node_type(node) {
+        match self.consensus.apply.settings().borrow().node_type(node) {
             Some(NodeType::Learner) => true,
             Some(NodeType::Voter) => false,
             None => self.consensus.store().notices().learners.contains(&node),
@@ -167,7 +177,7 @@ impl Members {
 
     /// Overrides the member's name with the one in the cluster settings, if any.
     fn apply_name(&self, node: NodeId, member: Member) -> Member {
-        let settings = self.consensus.settings();
+        let settings = self.consensus.apply.settings();
         let settings = settings.borrow();
         member.with_name_override(settings.name(node).map(AsRef::as_ref))
     }
@@ -199,7 +209,12 @@ impl Members {
         if !old_ids.is_empty() {
             tracing::info!(%node, before = ?old_ids, name = member.name, "replacing the node's old IDs");
         }
-        commit(self.consensus.promote(membership, node, &old_ids)).await
+        commit(
+            self.consensus
+                .reconfiguration
+                .promote(membership, node, &old_ids),
+        )
+        .await
     }
 
     /// Promotes a learner, or fails if it is not ready.
@@ -248,7 +263,9 @@ impl Members {
                 self.transfers.hand_over(Reason::Departure).await?;
                 Err(OpError::Retry)
             }
-            (NodeType::Learner, true) => commit(self.consensus.demote(&membership, node)).await,
+            (NodeType::Learner, true) => {
+                commit(self.consensus.reconfiguration.demote(&membership, node)).await
+            }
         }
     }
 
@@ -303,8 +320,8 @@ impl Members {
             let is_predecessor = has_same_name(other, member)
                 && !is_renamed
                 && other.incarnation != member.incarnation
-                && !self.consensus.is_responsive(holder);
-            if is_predecessor && self.consensus.is_newly_elected() {
+                && !self.consensus.replica.is_responsive(holder);
+            if is_predecessor && self.consensus.election.is_newly_elected() {
                 return Err(OpError::Retry);
             }
             let is_taken = other.name == member.name || has_same_name(other, member);
@@ -322,7 +339,7 @@ impl Members {
     fn check_not_removed(&self, newest: &Membership, node: NodeId) -> Result<(), OpError> {
         let store = self.consensus.store();
         let notices = store.notices();
-        let applied = self.consensus.applied();
+        let applied = self.consensus.apply.applied();
         let applied = applied.borrow();
         if applied.removed.contains(&node) {
             return Err(NodeError::MemberRemoved(node).into());
@@ -344,7 +361,7 @@ impl Members {
         if node.0 != 0 && node <= self.consensus.store().notices().newest {
             return Ok(());
         }
-        if self.consensus.applied().borrow().index() < self.consensus.last_index() {
+        if self.consensus.apply.applied().borrow().index() < self.consensus.replica.last_index() {
             // A new leader may not have applied the allocating entry yet.
             return Err(OpError::Retry);
         }
@@ -364,7 +381,7 @@ impl Members {
             return Ok(());
         };
         tracing::info!(%node, %old, name = member.name, "removing a wiped node's old ID");
-        commit(self.consensus.remove(membership, old)).await?;
+        commit(self.consensus.reconfiguration.remove(membership, old)).await?;
         // The membership is now stale. The next step removes any further IDs.
         Err(OpError::Retry)
     }
@@ -382,7 +399,7 @@ impl Members {
             self.transfers.hand_over(Reason::Departure).await?;
             return Err(OpError::Retry);
         }
-        commit(self.consensus.remove(&membership, node)).await
+        commit(self.consensus.reconfiguration.remove(&membership, node)).await
     }
 
     /// Updates a member's name and addresses.
@@ -399,7 +416,12 @@ impl Members {
             Err(taken) if !has_same_name(known, &member) => return Err(taken),
             Err(taken) => self.batch_renames(&membership, node, member).ok_or(taken)?,
         };
-        commit(self.consensus.update_members(&membership, updates)).await
+        commit(
+            self.consensus
+                .reconfiguration
+                .update_members(&membership, updates),
+        )
+        .await
     }
 
     /// Returns the update for `node` together with all other pending renames, if the resulting

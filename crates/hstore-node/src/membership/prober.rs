@@ -50,7 +50,7 @@ impl Prober {
     /// Stops this node if another process responds as the same member.
     pub(crate) async fn halt_if_duplicate(&self) {
         let node = self.consensus.node();
-        if let Some(address) = self.consensus.recorded_address(node)
+        if let Some(address) = self.consensus.replica.recorded_address(node)
             && let Ok(report) = self.probe(node).await
             && report.process != self.process
         {
@@ -61,7 +61,7 @@ impl Prober {
     /// Refuses a member's report of a new peer address while it still runs at the old one. This
     /// catches a copy that cannot reach the original itself.
     pub(crate) async fn check_moved(&self, node: NodeId, to: &Member) -> Result<(), NodeError> {
-        if let Some(address) = self.consensus.recorded_address(node)
+        if let Some(address) = self.consensus.replica.recorded_address(node)
             && host_port(&address) != to.peer_address
             && !self.monitor.is_unreachable(node)
             && let Ok(report) = self.probe(node).await

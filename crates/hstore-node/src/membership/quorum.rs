@@ -22,7 +22,7 @@ use crate::raft::Quorum as _;
 impl Members {
     /// Rejects an operation that needs a silent member, once that member has had time to respond.
     pub(super) fn retry_or_reject(&self, error: impl Into<OpError>) -> OpError {
-        if self.consensus.is_newly_elected() {
+        if self.consensus.election.is_newly_elected() {
             OpError::Retry
         } else {
             error.into()
@@ -46,12 +46,14 @@ impl Members {
         );
         // A voter that responds to the poll may still be unable to acknowledge the change.
         let remaining = membership.without(node);
-        if !remaining.is_quorum(|it| self.consensus.is_responsive(it)) {
+        if !remaining.is_quorum(|it| self.consensus.replica.is_responsive(it)) {
             return Err(self.retry_or_reject(error));
         }
         match self.obtain(Departure::Removal(node)).await {
             Ok(leaving) => Ok(leaving),
-            Err(Denial::NoQuorum) if self.consensus.is_leader() => Err(self.retry_or_reject(error)),
+            Err(Denial::NoQuorum) if self.consensus.election.is_leader() => {
+                Err(self.retry_or_reject(error))
+            }
             Err(_) => Err(OpError::Retry),
         }
     }
@@ -77,7 +79,7 @@ impl Members {
         let deadline = Instant::now() + self.consensus.timing().lease;
         let pings = FuturesUnordered::new();
         for &node in nodes {
-            if self.consensus.is_responsive(node) {
+            if self.consensus.replica.is_responsive(node) {
                 pings.push(self.ping(node, deadline));
             }
         }

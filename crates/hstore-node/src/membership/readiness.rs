@@ -38,6 +38,7 @@ impl Members {
         }
         let name = self
             .consensus
+            .replica
             .membership()
             .members
             .remove(&node)
@@ -60,8 +61,8 @@ impl Members {
 pub(super) fn is_ready(consensus: &Consensus, monitor: &Monitor, node: NodeId) -> bool {
     let version = consensus.store().cluster_version();
     let is_current = |report: Report| report.is_caught_up && report.version >= version.0;
-    consensus.is_responsive(node)
+    consensus.replica.is_responsive(node)
         // The lag is unknown until the peer has acknowledged an entry to this leader.
-        && consensus.replication_lag(node).is_some()
+        && consensus.replica.replication_lag(node).is_some()
         && monitor.report(node).is_some_and(is_current)
 }

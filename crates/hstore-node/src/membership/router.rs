@@ -78,7 +78,7 @@ impl LeaderRouter {
                     NodeError::OutcomeUnknown
                 } else if has_stopped {
                     self.shutdown.stop_error()
-                } else if self.consensus.leader().is_none() {
+                } else if self.consensus.election.leader().is_none() {
                     NodeError::NoQuorum
                 } else {
                     obstacle.unwrap_or(NodeError::Timeout)
@@ -89,7 +89,7 @@ impl LeaderRouter {
     }
 
     async fn try_on_leader(&self, op: &LeaderOp, deadline: Instant) -> Result<OpReply, OpError> {
-        let leader = self.consensus.leader().ok_or(OpError::Retry)?;
+        let leader = self.consensus.election.leader().ok_or(OpError::Retry)?;
         let deadline = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
         if leader == self.consensus.node() {
             let local = timeout_at(deadline, self.members.execute(op.clone()));
@@ -128,11 +128,11 @@ impl LeaderRouter {
         // An assigned URL in this node's log may be outdated. The leader keeps the current one.
         member.peer_address.clone_from(&self.config.peer_address);
         let op = LeaderOp::Update(node, member);
-        if self.consensus.leader().is_some() {
+        if self.consensus.election.leader().is_some() {
             return self.run_on_leader(&op, deadline).await.map(|_reply| ());
         }
         let (kind, body) = self.encode_op(&op);
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let others = membership.members.keys().filter(|other| **other != node);
         let mut requests: FuturesUnordered<_> = others
             .map(|other| self.rpc.call(*other, kind, body.clone(), deadline))

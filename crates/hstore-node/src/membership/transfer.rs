@@ -55,11 +55,11 @@ impl Transfers {
     /// Gives up the leadership, and returns the new leader if one is elected in time. After an
     /// error, this call has changed nothing.
     pub(crate) async fn hand_over(&self, reason: Reason<'_>) -> Result<Option<NodeId>, OpError> {
-        if !self.consensus.is_leader() {
+        if !self.consensus.election.is_leader() {
             return Err(OpError::Retry);
         }
-        let term = self.consensus.term();
-        let disk_problem = self.consensus.disk().problem();
+        let term = self.consensus.replica.term();
+        let disk_problem = self.consensus.log.disk().problem();
         let to = match reason {
             Reason::Operator(Some(to)) if to == self.consensus.node() => return Ok(Some(to)),
             Reason::Operator(Some(to)) => self.check_named(to).await?,
@@ -67,19 +67,19 @@ impl Transfers {
         };
         assert_ne!(to, self.consensus.node(), "a successor is another node");
         // The examination takes time, and a reason holds only for the term in which it was given.
-        if !self.consensus.is_leader() || self.consensus.term() != term {
+        if !self.consensus.election.is_leader() || self.consensus.replica.term() != term {
             return Err(OpError::Retry);
         }
         // A new leader may have learned meanwhile that the other disks are just as slow.
-        if matches!(reason, Reason::Disk(_)) && !self.consensus.disk().is_worse_than_others() {
+        if matches!(reason, Reason::Disk(_)) && !self.consensus.log.disk().is_worse_than_others() {
             return Err(OpError::Retry);
         }
         if reason == Reason::Stalled {
             tracing::warn!(%term, "stepping down: this leader's entries reach no majority, but the other voters reach each other");
-            self.consensus.give_way().await;
+            self.consensus.election.give_way().await;
             return Ok(self.next_leader().await);
         }
-        self.consensus.transfer_leadership(to).await;
+        self.consensus.replication.transfer_leadership(to).await;
         let leader = self.next_leader().await;
         if leader == Some(to) {
             self.report(reason, to, disk_problem.as_deref());
@@ -101,6 +101,7 @@ impl Transfers {
             }
             Reason::Disk(_) => {
                 self.consensus
+                    .log
                     .disk()
                     .handovers
                     .fetch_add(1, Ordering::Relaxed);
@@ -138,7 +139,7 @@ impl Transfers {
             return Err(NodeError::CannotLead(to).into());
         }
         let Some(candidate) = view.candidates.get(&to) else {
-            if self.consensus.is_newly_elected() {
+            if self.consensus.election.is_newly_elected() {
                 return Err(OpError::Retry);
             }
             return Err(refusal(Unfit::Silent));
@@ -180,18 +181,22 @@ impl Transfers {
 
     fn view(&self) -> View {
         let leader = self.consensus.node();
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let mut links = self.monitor.reported_links();
         links.insert(leader, self.monitor.links());
-        let priorities = LeaderPriorities::read(self.consensus.settings().borrow().options());
+        let priorities = LeaderPriorities::read(self.consensus.apply.settings().borrow().options());
         let candidate = |node| Candidate {
-            lag: self.consensus.replication_lag(node).unwrap_or(u64::MAX),
+            lag: self
+                .consensus
+                .replica
+                .replication_lag(node)
+                .unwrap_or(u64::MAX),
             is_ready: is_ready(&self.consensus, &self.monitor, node) && !self.has_failed(node),
             priority: priorities.of(membership.members.get(&node)),
             grade: None,
         };
         let voters = membership.voters.iter().flatten().copied();
-        let others = voters.filter(|it| *it != leader && self.consensus.is_responsive(*it));
+        let others = voters.filter(|it| *it != leader && self.consensus.replica.is_responsive(*it));
         View {
             candidates: others.map(|node| (node, candidate(node))).collect(),
             leader,
@@ -209,9 +214,9 @@ impl Transfers {
 
     async fn next_leader(&self) -> Option<NodeId> {
         let elected = async {
-            let mut changes = self.consensus.changes();
+            let mut changes = self.consensus.replica.changes();
             loop {
-                match self.consensus.leader() {
+                match self.consensus.election.leader() {
                     Some(leader) if leader != self.consensus.node() => return leader,
                     _ => drop(timeout(POLL_INTERVAL, changes.next()).await),
                 }

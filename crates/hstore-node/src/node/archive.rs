@@ -20,7 +20,7 @@ impl Node {
     pub fn hold_log(&self, from: Option<LogIndex>) {
         let bytes_max = HOLD_FACTOR.saturating_mul(self.shared.config.snapshot_log_bytes_min);
         let hold = from.map(|from| Hold { from, bytes_max });
-        self.shared.consensus.hold_log(hold);
+        self.shared.consensus.log.hold_log(hold);
         self.shared.store().hold_state_hashes(from);
     }
 
@@ -36,7 +36,7 @@ impl Node {
         &self,
         from: LogIndex,
     ) -> Result<Option<Vec<CommittedEntry>>, NodeError> {
-        let entries = self.shared.consensus.read_committed(from).await;
+        let entries = self.shared.consensus.apply.read_committed(from).await;
         entries.map_err(|_stopped| self.shared.stop_error())
     }
 
@@ -49,7 +49,7 @@ impl Node {
     /// Replaces the result of [`Node::archive_status`].
     pub fn set_archive_status(&self, status: Option<ArchiveStatus>) {
         let is_failing = status.as_ref().is_some_and(|it| it.error.is_some());
-        let fitness = &self.shared.consensus.fitness;
+        let fitness = &self.shared.consensus.election.fitness;
         fitness
             .has_failing_backup
             .store(is_failing, std::sync::atomic::Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Node {
         deadline: Instant,
     ) -> Option<ArchiveStatus> {
         let shared = &self.shared;
-        let leader = shared.consensus.leader()?;
+        let leader = shared.consensus.election.leader()?;
         if leader == shared.identity.node {
             return None;
         }

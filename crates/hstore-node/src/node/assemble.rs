@@ -107,7 +107,7 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
     let capacity = Arc::new(Capacity::new(&local, &monitor));
     let snapshot_inbox = SnapshotInbox::new(
         identity.cluster,
-        consensus.snapshot_files().clone(),
+        consensus.log.snapshot_files().clone(),
         &config,
     );
     let readers = ReadPool::new(env.executors.clone(), POOLED_READS_MAX);
@@ -148,7 +148,7 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
         slow_links: Arc::default(),
         blocking_voters: Arc::default(),
         sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
-        fast_failover: FastFailover::new(consensus.clone(), rpc.clone()),
+        fast_failover: FastFailover::new(consensus.election.clone(), rpc.clone()),
         is_behind: watch::Sender::new(false),
         responses: ResponsePool::new(config.response_limits),
         hub: Arc::new(Hub::new(store, watches)),

@@ -42,18 +42,22 @@ impl Node {
     /// Returns the current statistics.
     pub fn health_stats(&self) -> HealthStats {
         let shared = &self.shared;
-        let disk = shared.consensus.disk();
-        let detector = shared.consensus.detector();
+        let disk = shared.consensus.log.disk();
+        let detector = shared.consensus.election.detector();
         HealthStats {
             linked_peers: shared.monitor.links(),
             failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
             failed_read_indexes: shared.barrier.failed_read_indexes.load(Ordering::Relaxed),
-            slow_applies: shared.consensus.applied().borrow().slow_chunks,
+            slow_applies: shared.consensus.apply.applied().borrow().slow_chunks,
             is_disk_unhealthy: disk.is_unhealthy(),
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
             early_elections: detector.elections.load(Ordering::Relaxed),
-            leader_timeout: shared.consensus.leader_timeout(),
-            follower_commits: shared.consensus.follower_commits.load(Ordering::Relaxed),
+            leader_timeout: shared.consensus.election.leader_timeout(),
+            follower_commits: shared
+                .consensus
+                .follower
+                .follower_commits
+                .load(Ordering::Relaxed),
             idempotency_usage_thousandths: shared.store().idempotency_usage_thousandths(),
         }
     }
@@ -61,13 +65,13 @@ impl Node {
     /// Returns a description that starts with "unhealthy disk" while the disk is hung, too slow or
     /// short of space.
     pub fn disk_problem(&self) -> Option<String> {
-        self.shared.consensus.disk().problem()
+        self.shared.consensus.log.disk().problem()
     }
 
     /// Returns the [`Node::disk_problem`], unless a majority's disks are just as slow. Clients then
     /// gain nothing by moving to another node.
     pub fn disk_failure(&self) -> Option<String> {
-        self.shared.consensus.disk().failure()
+        self.shared.consensus.log.disk().failure()
     }
 
     /// Returns how long the fastest majority needs for a sync, rounded down to the sampling interval.
@@ -99,7 +103,7 @@ impl Node {
     pub fn write_problem(&self) -> Option<&'static str> {
         let consensus = &self.shared.consensus;
         let monitor = &self.shared.monitor;
-        let leader = consensus.leader()?;
+        let leader = consensus.election.leader()?;
         if !self.shared.blocking_voters.lock().is_empty()
             || monitor.report(leader).is_some_and(|it| it.cannot_commit)
         {
@@ -112,7 +116,7 @@ impl Node {
     }
 
     fn name_of(&self, node: NodeId) -> String {
-        let member = self.shared.consensus.recorded_member(node);
+        let member = self.shared.consensus.replica.recorded_member(node);
         member.map_or_else(|| node.to_string(), |it| it.name)
     }
 
@@ -120,6 +124,7 @@ impl Node {
     pub fn is_short_of_memory(&self) -> bool {
         self.shared
             .consensus
+            .election
             .fitness
             .is_short_of_memory
             .load(Ordering::Relaxed)
@@ -127,7 +132,7 @@ impl Node {
 
     /// Returns whether this node has stopped following its leader for lack of memory.
     pub fn is_out_of_memory(&self) -> bool {
-        self.shared.consensus.is_out_of_memory()
+        self.shared.consensus.election.is_out_of_memory()
     }
 
     /// Returns whether `member` is known to have only its reserve of disk space left.
@@ -139,7 +144,7 @@ impl Node {
     /// derived from measured delays. That needs the consent of the leader and of a majority. It is
     /// off initially, and while the cluster has a `heartbeat` setting.
     pub fn set_adaptive_failover(&self, is_enabled: bool) {
-        let detector = self.shared.consensus.detector();
+        let detector = self.shared.consensus.election.detector();
         detector.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
@@ -148,7 +153,7 @@ impl Node {
     pub async fn is_reachable(&self, deadline: Instant) -> bool {
         let shared = &self.shared;
         let demand = &self.shared.monitor.demand;
-        let membership = shared.consensus.membership();
+        let membership = shared.consensus.replica.membership();
         let mut voters: Vec<NodeId> = membership.members.keys().copied().collect();
         voters.retain(|node| *node != shared.identity.node && membership.is_voter(*node));
         if voters.is_empty() {

@@ -19,7 +19,11 @@ impl Node {
     /// Returns the lag of the learners that have responded to the current leader, by node ID.
     pub async fn learner_lags(&self, deadline: Instant) -> Option<BTreeMap<u64, u64>> {
         let shared = &self.shared;
-        let leader = shared.consensus.reported_state(&shared.monitor).leader?;
+        let leader = shared
+            .consensus
+            .election
+            .reported_state(&shared.monitor)
+            .leader?;
         let body = if leader == shared.identity.node {
             encode_lags(&shared.consensus)
         } else {
@@ -75,7 +79,7 @@ impl Node {
 
     /// With this code, etcd's client sends even a write to another endpoint.
     fn behind(&self) -> NodeError {
-        let reason = if self.shared.consensus.is_out_of_memory() {
+        let reason = if self.shared.consensus.election.is_out_of_memory() {
             "this member has too little memory for the cluster's keys; use another one"
         } else {
             "this learner is catching up, or cannot reach a leader"
@@ -91,12 +95,12 @@ struct LagsWire {
 }
 
 pub(super) fn encode_lags(consensus: &Consensus) -> Bytes {
-    let membership = consensus.membership();
+    let membership = consensus.replica.membership();
     let learners = membership
         .members
         .keys()
         .filter(|it| !membership.is_voter(**it));
-    let lags = learners.filter_map(|it| Some((it.0, consensus.replication_lag(*it)?)));
+    let lags = learners.filter_map(|it| Some((it.0, consensus.replica.replication_lag(*it)?)));
     encode(&LagsWire {
         lags: lags.collect(),
     })

@@ -39,7 +39,11 @@ impl Node {
 
     /// Stops or resumes this node's lease clock. Pause it while no client can renew a lease.
     pub fn pause_leases(&self, is_paused: bool) {
-        self.shared.consensus.lease_clock().set_paused(is_paused);
+        self.shared
+            .consensus
+            .apply
+            .lease_clock()
+            .set_paused(is_paused);
     }
 
     /// Returns a lease, optionally with its keys, or `None` if it does not exist or has expired.
@@ -103,7 +107,7 @@ impl Node {
             let ttl = Duration::from_secs(state.ttl.unsigned_abs());
             at_least = ttl.saturating_sub(age).max(Duration::from_millis(1));
         }
-        let now = self.shared.consensus.lease_clock().now();
+        let now = self.shared.consensus.apply.lease_clock().now();
         let logged = Duration::from_millis(state.ends.0.saturating_sub(now.0));
         let lease = Lease {
             ttl: state.ttl,

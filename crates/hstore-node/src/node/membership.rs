@@ -206,8 +206,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<NodeId, NodeError> {
         self.shared.check_alive()?;
-        let before = self.shared.consensus.leader();
-        let term = self.shared.consensus.term();
+        let before = self.shared.consensus.election.leader();
+        let term = self.shared.consensus.replica.term();
         let op = LeaderOp::Transfer(to);
         // The caller must get the reason for a wait before it gives up itself.
         let margin = (deadline - Instant::now()).min(Duration::from_secs(1)) / 10;
@@ -215,7 +215,7 @@ impl Node {
         let reply = match self.shared.tasks.seeded("transfer", transfer).await {
             // The election that the transfer has started is still running.
             Err(NodeError::NoQuorum)
-                if before.is_some() && self.shared.consensus.term() != term =>
+                if before.is_some() && self.shared.consensus.replica.term() != term =>
             {
                 return Err(NodeError::Timeout);
             }
@@ -243,9 +243,9 @@ impl Node {
 
     /// Waits until `to` is the leader or, without a target, any node other than `before`.
     async fn wait_for_leader(&self, to: Option<NodeId>, before: Option<NodeId>) -> NodeId {
-        let mut changes = self.shared.consensus.changes();
+        let mut changes = self.shared.consensus.replica.changes();
         loop {
-            if let Some(leader) = self.shared.consensus.leader()
+            if let Some(leader) = self.shared.consensus.election.leader()
                 && to.map_or(Some(leader) != before, |to| leader == to)
             {
                 return leader;

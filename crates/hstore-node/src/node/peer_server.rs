@@ -41,8 +41,8 @@ impl Node {
         shared.directory.admit(hello)?;
         // Each of the leader's attempts would leave another window of entries in memory.
         if matches!(hello.class, Class::Append | Class::Snapshot)
-            && (shared.consensus.disk().refuses_replication()
-                || shared.consensus.is_out_of_memory())
+            && (shared.consensus.log.disk().refuses_replication()
+                || shared.consensus.election.is_out_of_memory())
         {
             return Err(AcceptError::Unavailable);
         }
@@ -64,21 +64,29 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
         match hello.class {
             Class::Append => {
                 let has_watchers = || shared.hub.has_watchers();
-                (shared.consensus.serve_appends(from, duplex, has_watchers)).await;
+                (shared
+                    .consensus
+                    .follower
+                    .serve_appends(from, duplex, has_watchers))
+                .await;
             }
             Class::Control => serve_control(&shared, from, duplex).await,
             Class::Forward => {
                 let queue = shared.queue.clone();
                 let traces = shared.remote_traces.clone();
                 // A client expects to find its own write on the node that it wrote to.
-                let on_request =
-                    |commits_early| shared.consensus.announce_next_commit(from, commits_early);
+                let on_request = |commits_early| {
+                    shared
+                        .consensus
+                        .replication
+                        .announce_next_commit(from, commits_early)
+                };
                 serve_forwards(queue, traces, duplex, on_request).await;
             }
             Class::Snapshot => {
                 shared
                     .snapshot_inbox
-                    .serve(from, &shared.consensus, duplex)
+                    .serve(from, &shared.consensus.follower, duplex)
                     .await;
             }
         }
@@ -110,7 +118,7 @@ async fn serve_control(shared: &Shared, from: NodeId, mut duplex: Duplex) {
                 let Some(RpcRequest { id, kind, body }) = request else { return };
                 responses.push(async move {
                     let handling = pin!(handle_rpc(shared, from, kind, body));
-                    let result = shared.consensus.disk().unless_blocked(handling).await;
+                    let result = shared.consensus.log.disk().unless_blocked(handling).await;
                     RpcResponse::new(id, result.unwrap_or_else(|| Err(Rejection::disk_hung())))
                 });
             }
@@ -126,9 +134,9 @@ async fn handle_rpc(
 ) -> Result<Bytes, Rejection> {
     let consensus = &shared.consensus;
     match kind {
-        kind::VOTE | kind::PRE_VOTE => consensus.handle_vote(kind, &body).await,
-        kind::TRANSFER => consensus.handle_transfer(&body).await,
-        kind::HEARTBEAT => consensus.handle_heartbeat(&body).await,
+        kind::VOTE | kind::PRE_VOTE => consensus.election.handle_vote(kind, &body).await,
+        kind::TRANSFER => consensus.election.handle_transfer(&body).await,
+        kind::HEARTBEAT => consensus.follower.handle_heartbeat(&body).await,
         kind::READ_INDEX => respond_with_read_index(shared, from, decode_request(&body)?).await,
         kind::STATE_HASH => Box::pin(history::respond_with_hash(consensus, &body)).await,
         kind::SCRUB => {
@@ -170,7 +178,7 @@ async fn handle_rpc(
             shared.members.confirm_service()
         }
         // Boxed to keep the future of every other request small.
-        kind::SEGMENT_OFFER => Ok(Box::pin(consensus.snapshot_files().segment_offer()).await),
+        kind::SEGMENT_OFFER => Ok(Box::pin(consensus.log.snapshot_files().segment_offer()).await),
         kind::RECORDS => Box::pin(repair::respond_with_records(&shared.repair, &body)).await,
         kind::DIGEST => Box::pin(repair::respond_with_digest(&shared.repair, &body)).await,
         kind::UPGRADE_STATUS => Box::pin(shared.respond_to_upgrade(UpgradeOp::Status)).await,
@@ -196,8 +204,8 @@ async fn respond_with_read_index(
         .last_index
         .filter(|_| request.verified_process != Some(shared.prober.process));
     // Read before the leadership is confirmed, because a former leader may truncate its log.
-    let common =
-        unverified.map(|it| LogIndex(it).min(consensus.last_log_id().unwrap_or_default().index));
+    let common = unverified
+        .map(|it| LogIndex(it).min(consensus.log.last_log_id().unwrap_or_default().index));
     let witnessed = shared
         .reads
         .confirmer
@@ -222,7 +230,9 @@ async fn respond_with_read_index(
         ),
         None => None,
     };
-    consensus.announce_commit(from, history.map_or(index, |it| LogIndex(it.index)));
+    consensus
+        .replication
+        .announce_commit(from, history.map_or(index, |it| LogIndex(it.index)));
     Ok(encode(&ReadIndexResponse {
         index: index.0,
         history,

@@ -172,7 +172,7 @@ impl Node {
 
     /// Subscribes to the changes of [`Node::auth`].
     pub fn subscribe_auth(&self) -> watch::Receiver<Arc<Auth>> {
-        self.shared.consensus.auth()
+        self.shared.consensus.apply.auth()
     }
 
     /// Opens a watch stream. It reflects this node's applied state, which may lag behind the

@@ -118,7 +118,7 @@ impl Node {
 
     /// Returns why this node is out of service until it has rejoined under a new ID, if it is.
     pub fn pending_replacement(&self) -> Option<&str> {
-        self.shared.consensus.fence.reason()
+        self.shared.consensus.replica.fence.reason()
     }
 
     /// Returns how often this data directory has changed its ID, and the changes of the last day.

@@ -33,7 +33,7 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
         tokio::select! {
             // The successor can lose entries as well.
             biased;
-            _ = shared.consensus.fenced() => {}
+            _ = shared.consensus.replica.fenced() => {}
             () = retry(|deadline| take_over(&shared, deadline)) => {
                 shared.files.write_identity(|disk, dir| Ok(disk.remove_dir_all(&dir.join(DIR))?)).await;
                 tracing::info!(node = %shared.identity.node, "replacement complete");
@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
             }
         }
     }
-    let cause = shared.consensus.fenced().await;
+    let cause = shared.consensus.replica.fenced().await;
     let reason = &cause.to_string();
     shared.barrier.recovered.send_replace(Recovered::Nothing);
     shared.hub.close();
@@ -94,7 +94,11 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
 
 /// Asks the leader for the limit on replacements, because this node's settings may be lost or stale.
 async fn current_limit(shared: &Shared) -> Result<u32, NodeError> {
-    let leader = shared.consensus.leader().ok_or(NodeError::NoQuorum)?;
+    let leader = shared
+        .consensus
+        .election
+        .leader()
+        .ok_or(NodeError::NoQuorum)?;
     let report = shared
         .prober
         .probe(leader)
@@ -126,14 +130,14 @@ async fn take_over(shared: &Shared, deadline: Instant) -> Result<(), NodeError> 
     let id = shared.identity.node;
     loop {
         shared.barrier.caught_up(deadline).await?;
-        let membership = shared.consensus.membership();
+        let membership = shared.consensus.replica.membership();
         let mut members = membership.members.iter();
         let Some((&old, _)) = members.find(|(other, member)| {
             **other < id && *member.startup_name() == *shared.local.own_name()
         }) else {
             return Ok(());
         };
-        let settings = shared.consensus.settings().borrow().clone();
+        let settings = shared.consensus.apply.settings().borrow().clone();
         let inherited = settings.iter().filter(|(owner, _)| *owner == Some(old));
         let mut changes = settings.changes_to_clear(old);
         changes.extend(

@@ -47,7 +47,7 @@ impl Node {
         let mut reserved = self.notices().expected.clone();
         let (_last, applied) = self.shared.store().applied();
         // openraft publishes the latest membership asynchronously, so it may be the older one.
-        let latest = self.shared.consensus.membership();
+        let latest = self.shared.consensus.replica.membership();
         let index = |membership: &Membership| membership.log_id.map(|id| id.index);
         let membership = std::cmp::max_by_key(applied, latest, index);
         reserved.retain(|node, _| !membership.members.contains_key(node));

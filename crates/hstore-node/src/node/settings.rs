@@ -30,7 +30,7 @@ use crate::membership::priority::LeaderPriorities;
 impl Node {
     /// Returns the cluster-wide and per-node settings that this node has applied.
     pub fn settings(&self) -> Arc<Settings> {
-        self.shared.consensus.settings().borrow().clone()
+        self.shared.consensus.apply.settings().borrow().clone()
     }
 
     /// Returns the named options that this node has applied.
@@ -45,7 +45,7 @@ impl Node {
 
     /// Subscribes to changes of the settings, including the named options.
     pub fn subscribe_settings(&self) -> watch::Receiver<Arc<Settings>> {
-        self.shared.consensus.settings()
+        self.shared.consensus.apply.settings()
     }
 
     /// Reads the settings linearizably.
@@ -114,7 +114,7 @@ impl Node {
             ));
         }
         self.caught_up(deadline).await?;
-        let membership = self.shared.consensus.membership();
+        let membership = self.shared.consensus.replica.membership();
         if let Some(expected) = command.expected {
             // The state machine checks this again. Failing early keeps a conflicting change away
             // from the membership.

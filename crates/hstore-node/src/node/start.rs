@@ -120,8 +120,9 @@ async fn start(
         hold: Arc::new(ApplyHold::before(history.failed_entry.map(LogIndex))),
     };
     let consensus = Box::pin(tasks.seeded("consensus", builder.open(storage, rpc.clone()))).await?;
-    let trusts_log = replacement == Progress::NotNeeded && !consensus.is_fenced();
-    let is_new_cluster = identity.stage == Stage::Founding && consensus.positions().last.is_none();
+    let trusts_log = replacement == Progress::NotNeeded && !consensus.replica.is_fenced();
+    let is_new_cluster =
+        identity.stage == Stage::Founding && consensus.replica.positions().last.is_none();
     let is_current = trusts_log && (is_new_cluster || consensus.store().was_closed_cleanly());
     let files = MetadataFiles {
         node: identity.node,
@@ -173,17 +174,19 @@ async fn start(
 /// Founds the cluster if this node is to, and checks that no other process has this member's place.
 async fn find_place_in_cluster(shared: &Shared) -> Result<(), StartError> {
     let consensus = &shared.consensus;
-    if shared.identity.stage == Stage::Founding && !consensus.is_fenced() {
-        let bootstrap = consensus.bootstrap(shared.local.member());
+    if shared.identity.stage == Stage::Founding && !consensus.replica.is_fenced() {
+        let bootstrap = consensus.reconfiguration.bootstrap(shared.local.member());
         if let Err(error) = shared.tasks.seeded("bootstrap", bootstrap).await {
             shared.shutdown.trigger(StopReason::Internal(error.clone()));
             return Err(StartError::Internal(error));
         }
     }
-    shared.directory.set_membership(&consensus.membership());
+    shared
+        .directory
+        .set_membership(&consensus.replica.membership());
     shared.directory.set_topology(shared.store().topology());
     check_new_name(shared)?;
-    let recorded = consensus.recorded_address(consensus.node());
+    let recorded = consensus.replica.recorded_address(consensus.node());
     if recorded.as_deref().map(host_port) != Some(shared.config.peer_address.as_str()) {
         // Check before this process can campaign or serve requests as that member.
         shared.prober.halt_if_duplicate().await;
@@ -194,7 +197,7 @@ async fn find_place_in_cluster(shared: &Shared) -> Result<(), StartError> {
 /// Refuses to take the name of another member, which suggests that the directories were mixed up.
 fn check_new_name(shared: &Shared) -> Result<(), StartError> {
     let name = &shared.config.name;
-    let mut members = shared.consensus.membership().members;
+    let mut members = shared.consensus.replica.membership().members;
     if let Some(own) = members.remove(&shared.identity.node)
         && own.startup_name() != name
         && members

@@ -23,9 +23,9 @@ impl Node {
     /// Returns the node's current status.
     pub fn status(&self) -> NodeStatus {
         let shared = &self.shared;
-        let positions = shared.consensus.positions();
+        let positions = shared.consensus.replica.positions();
         let stats = shared.store().stats();
-        let mut state = shared.consensus.reported_state(&shared.monitor);
+        let mut state = shared.consensus.election.reported_state(&shared.monitor);
         if shared.shutdown.reason().is_some() {
             state.role = Role::Stopped;
             state.quorum = false;
@@ -62,7 +62,7 @@ impl Node {
                 live_bytes: stats.live_bytes + stats.write_buffer_bytes,
                 state_hash: stats.state_hash,
             },
-            log_bytes: shared.consensus.log_stats().bytes,
+            log_bytes: shared.consensus.log.log_stats().bytes,
             proposals_waiting: shared.queue.waiting(),
             reads_waiting: shared.reads.waiting(),
             watches: shared.hub.stats(),
@@ -76,7 +76,7 @@ impl Node {
     /// report.
     pub async fn cluster(&self, deadline: Instant) -> Vec<MemberStatus> {
         let shared = &self.shared;
-        let membership = shared.consensus.membership();
+        let membership = shared.consensus.replica.membership();
         let rows = membership.members.iter().map(|(node, member)| {
             let voter = membership.is_voter(*node);
             async move {

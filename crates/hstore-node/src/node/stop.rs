@@ -26,7 +26,7 @@ impl Node {
         shared.hub.close();
         if shared.shutdown.reason().is_none() {
             let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-            if shared.consensus.leader_state().role == Role::Leader {
+            if shared.consensus.election.leader_state().role == Role::Leader {
                 let timing = shared.consensus.timing();
                 let limit =
                     half.min(Instant::now() + timing.with_election(timing.transfer_at_stop));
@@ -103,10 +103,10 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
     let consensus: &Consensus = &shared.consensus;
     let store = consensus.store().clone();
     let is_clean = matches!(reason, StopReason::Requested | StopReason::Removed);
-    consensus.stop().await;
+    consensus.replica.stop().await;
     if is_clean {
         // A cleanly closed store proves to the next start that the log had all of its entries.
-        let log = consensus.close_log().await;
+        let log = consensus.log.close_log().await;
         let log =
             log.inspect_err(|error| tracing::warn!("the log was not closed cleanly: {error}"));
         let is_current = log.is_ok() && shared.barrier.has_recovered(Recovered::Everything);
@@ -123,7 +123,7 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
             Err(error) => tracing::warn!("the store was not closed: {error}"),
         }
     } else if matches!(reason, StopReason::DataCorrupt(_)) {
-        let failed_entry = consensus.hold.failed_entry.get().map(|index| index.0);
+        let failed_entry = consensus.apply.hold.failed_entry.get().map(|index| index.0);
         let saving = shared.files.update_history(|history| {
             history.record_stop(shared.env.clock.since_epoch());
             history.failed_entry = failed_entry.or(history.failed_entry);

@@ -59,7 +59,7 @@ pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
     let tasks = &shared.tasks;
     let consensus = &shared.consensus;
     let workers = startup.workers;
-    tasks.spawn_critical("state changes", consensus.clone().publish_changes());
+    tasks.spawn_critical("state changes", consensus.replica.clone().publish_changes());
     tasks.spawn_critical("proposer", workers.proposer.run());
     tasks.spawn_critical("read rounds", workers.read_rounds.run());
     tasks.spawn_critical("read releases", workers.read_releases.run());
@@ -73,7 +73,11 @@ pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
         "lineage",
         save_lineage(shared.files.clone(), startup.lineage),
     );
-    let replacing = replacement::run(shared.clone(), startup.replacement, consensus.is_fenced());
+    let replacing = replacement::run(
+        shared.clone(),
+        startup.replacement,
+        consensus.replica.is_fenced(),
+    );
     tasks.spawn_critical("replacement", replacing);
     if !shared.barrier.has_recovered(Recovered::Everything) {
         let barrier = shared.barrier.clone();
@@ -100,7 +104,7 @@ fn spawn_watches_and_leases(shared: &Shared) {
     let tasks = &shared.tasks;
     let hub = shared.hub.clone();
     let history = shared.history_source();
-    let applied = shared.consensus.applied();
+    let applied = shared.consensus.apply.applied();
     let interval = shared.config.watch_progress_interval;
     tasks.spawn_critical(
         "watch tail",
@@ -142,7 +146,11 @@ fn spawn_leadership(shared: &Shared) {
     let consensus = || shared.consensus.clone();
     tasks.spawn_critical(
         "elections",
-        consensus().run_elections(shared.rpc.clone(), tasks.clone()),
+        shared
+            .consensus
+            .election
+            .clone()
+            .run_elections(shared.rpc.clone(), tasks.clone()),
     );
     tasks.spawn_critical(
         "heartbeats",

@@ -36,7 +36,7 @@ impl Node {
 
     /// Returns the cluster's running time, which never counts more than has really elapsed.
     pub fn running_time(&self) -> LeaseTime {
-        self.shared.consensus.lease_clock().now()
+        self.shared.consensus.apply.lease_clock().now()
     }
 
     /// Returns the running time of the last applied entry.

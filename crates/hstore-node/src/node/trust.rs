@@ -15,7 +15,7 @@ impl Node {
     /// Subscribes to the trust document that this node has applied. After a crash, it can be older
     /// than before until the node has recovered.
     pub fn subscribe_trust(&self) -> watch::Receiver<TrustDocument> {
-        self.shared.consensus.trust()
+        self.shared.consensus.apply.trust()
     }
 
     /// Reads the trust document linearizably.

@@ -36,7 +36,7 @@ impl Node {
                 .usage(CLAIMS_MAX - shared.claims.available_permits(), CLAIMS_MAX),
             capacity::PENDING_READS.usage(shared.reads.waiting(), shared.config.reads_max),
             shared.responses.usage(&capacity::RANGE_RESPONSES),
-            shared.consensus.replies.usage(),
+            shared.consensus.apply.replies.usage(),
         ]);
         all
     }

@@ -1,7 +1,7 @@
 //! Acknowledges a write: delivers its outcome or failure to the caller or forwarding peer.
 //!
-//! An outcome exists only once the entry is synced on a quorum (`raft::log_writer`) and applied
-//! (`raft::state_machine`). A failure states whether the write may still be applied.
+//! An outcome exists only once the entry is synced on a quorum (`raft::log::writer`) and applied
+//! (`raft::apply`). A failure states whether the write may still be applied.
 
 use hstore_core::change::ChangeReply;
 use hstore_core::injected_bugs::Bug;

@@ -111,7 +111,7 @@ impl Proposer {
                 env,
                 shutdown,
             ),
-            changes: consensus.changes(),
+            changes: consensus.replica.changes(),
             consensus,
             rpc,
             monitor,
@@ -182,7 +182,7 @@ impl Proposer {
             }
             () = self.changes.next() => Action::Wake,
             () = expired(slot_at) => Action::Wake,
-            () = self.consensus.own_term_applied(), if self.awaits_own_term => Action::Wake,
+            () = self.consensus.replica.own_term_applied(), if self.awaits_own_term => Action::Wake,
             () = tokio::time::sleep(SWEEP_INTERVAL), if busy => Action::Wake,
             () = tokio::time::sleep_until(self.retry_at), if !self.batcher.is_empty()
                 && self.retry_at > Instant::now() => Action::Wake,
@@ -208,14 +208,14 @@ impl Proposer {
                         self.stream = Some(ForwardStream::new(
                             leader,
                             duplex,
-                            self.consensus.outcomes.clone(),
+                            self.consensus.apply.outcomes.clone(),
                         ));
                     }
                     Some((leader, Err(error))) => {
                         tracing::debug!(%leader, "cannot forward: {error}");
                         self.back_off(Some(leader));
                     }
-                    None => self.back_off(self.consensus.leader()),
+                    None => self.back_off(self.consensus.election.leader()),
                 }
             }
             Action::Stream(Event::NotProposed(batch)) => {
@@ -282,7 +282,7 @@ impl Proposer {
         let now = Instant::now();
         self.dispatched_at = now;
         let node = self.consensus.node();
-        let leader = self.consensus.leader();
+        let leader = self.consensus.election.leader();
         let is_leader = leader == Some(node);
         if is_leader != self.was_leader || now >= self.swept_at + SWEEP_INTERVAL {
             self.swept_at = now;
@@ -301,7 +301,7 @@ impl Proposer {
             self.batcher.reject_forwarded();
         }
         self.retire_streams(leader, now);
-        self.awaits_own_term = is_leader && !self.consensus.has_applied_own_term();
+        self.awaits_own_term = is_leader && !self.consensus.replica.has_applied_own_term();
         if leader != self.failed_leader {
             self.retry_at = now;
         }
@@ -333,7 +333,7 @@ impl Proposer {
             if is_stale(stream) {
                 stream.retired_at.get_or_insert(now);
             }
-            let timeout = self.consensus.drain_timeout(stream.leader);
+            let timeout = self.consensus.election.drain_timeout(stream.leader);
             let expired = stream
                 .retired_at
                 .is_some_and(|since| now >= since + timeout);
@@ -355,7 +355,7 @@ impl Proposer {
     }
 
     fn propose(&mut self) {
-        while self.batcher.is_due(&self.pipeline) && !self.consensus.is_log_paused() {
+        while self.batcher.is_due(&self.pipeline) && !self.consensus.log.is_log_paused() {
             let available = self.throttle.available();
             if available == 0 {
                 return self.back_off(Some(self.consensus.node()));
@@ -369,9 +369,9 @@ impl Proposer {
             }
             let cost = batch.iter().map(|pending| pending.share.cost).sum();
             let consensus = self.consensus.clone();
-            let submission = self
-                .pipeline
-                .submit(cost, batch.len(), self.consensus.round_trip());
+            let submission =
+                self.pipeline
+                    .submit(cost, batch.len(), self.consensus.replica.round_trip());
             self.in_flight.push(Box::pin(async move {
                 let result = replicate(&consensus, &batch).await;
                 (batch, submission, result)
@@ -396,8 +396,8 @@ impl Proposer {
             }
             if let Err(batch) = stream.send(
                 batch,
-                self.consensus.round_trip(),
-                self.consensus.commits_early(leader),
+                self.consensus.replica.round_trip(),
+                self.consensus.follower.commits_early(leader),
             ) {
                 self.batcher.requeue(batch);
                 return;
@@ -445,11 +445,11 @@ async fn replicate(
     let (index, outcomes) = tokio::select! {
         // The result makes the positions unnecessary.
         biased;
-        result = consensus.propose(proposals, on_append) => result?,
+        result = consensus.replication.propose(proposals, on_append) => result?,
         never = report => never,
     };
     let traces = batch.iter().filter_map(|pending| pending.trace.as_ref());
-    traces.for_each(|trace| consensus.timeline().fill_trace(index, trace));
+    traces.for_each(|trace| consensus.apply.timeline().fill_trace(index, trace));
     Ok(outcomes)
 }
 

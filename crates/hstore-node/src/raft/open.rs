@@ -3,25 +3,33 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 
 use super::applied::AppliedState;
-use super::apply_hold::ApplyHold;
+use super::apply::Apply;
+use super::apply::hold::ApplyHold;
+use super::apply::lease_clock::LeaseClock;
+use super::apply::local_outcomes::LocalOutcomes;
+use super::apply::reply_budget::ReplyBudget;
+use super::apply::state_machine::{OpenRaft, StateMachine};
 use super::codec;
 use super::config::raft_config;
 use super::consensus::Consensus;
+use super::election::Election;
 use super::fence::Fence;
-use super::followers::Followers;
-use super::lease_clock::LeaseClock;
+use super::follower::Follower;
 use super::lineage::Lineage;
-use super::local_outcomes::LocalOutcomes;
-use super::log::Log;
-use super::log_writer::LogWriter;
-use super::network::Network;
+use super::log::LocalLog;
+use super::log::disk_health::DiskHealth;
+use super::log::entries::Log;
+use super::log::writer::LogWriter;
+use super::reconfiguration::Reconfiguration;
 use super::recovery::{Storage, start_error};
-use super::reply_budget::ReplyBudget;
+use super::replica::Replica;
+use super::replication::Replication;
+use super::replication::followers::Followers;
+use super::replication::network::Network;
 use super::snapshot::SnapshotFiles;
-use super::state_machine::{OpenRaft, StateMachine};
 use crate::cluster_time::ClusterClock;
 use crate::config::NodeConfig;
 use crate::env::{Env, Executor};
@@ -51,26 +59,19 @@ impl ConsensusBuilder<'_> {
         storage: Storage,
         rpc: RpcClient,
     ) -> Result<Consensus, StartError> {
-        let (log, machine) = self.wrap(storage)?;
-        let log = log.checked_against(
-            machine.applied.subscribe(),
-            machine.snapshots.clone(),
-            machine.node,
-        );
-        let applied = machine.applied.subscribe();
-        let settings = machine.settings.subscribe();
-        let trust = machine.trust.subscribe();
-        let auth = machine.auth.subscribe();
-        let replies = machine.replies.clone();
-        let outcomes = machine.outcomes.clone();
-        let store = machine.store.clone();
+        let (entries, machine) = self.wrap(storage)?;
         let snapshots = machine.snapshots.clone();
-        let clock = machine.clock.clone();
-        let timeline = machine.timeline.clone();
+        let applied = machine.applied.subscribe();
+        let log = Arc::new(LocalLog {
+            entries: entries.checked_against(applied.clone(), snapshots.clone(), machine.node),
+            snapshots: snapshots.clone(),
+            disk: DiskHealth::default(),
+        });
+        let apply = Arc::new(Apply::new(&machine, log.clone()));
         let timing = Arc::new(Timing::new(self.config));
         let network = Network {
             rpc,
-            snapshots: snapshots.clone(),
+            snapshots,
             timing: timing.clone(),
             progress: Arc::default(),
             server: Arc::default(),
@@ -82,7 +83,13 @@ impl ConsensusBuilder<'_> {
         let cluster_clock = Arc::new(ClusterClock::new(node, self.env.clock.clone()));
         cluster_clock.set_voters(&applied.borrow().membership);
         let config = Arc::new(raft_config(&self.identity.cluster_name, &timing)?);
-        let raft = OpenRaft::new(node.0, config, network.clone(), log.clone(), machine);
+        let raft = OpenRaft::new(
+            node.0,
+            config,
+            network.clone(),
+            log.entries.clone(),
+            machine,
+        );
         let raft = raft.await.map_err(|error| self.start_error(&error))?;
         // openraft publishes the membership and the vote before it handles its first request.
         raft.is_initialized()
@@ -94,36 +101,35 @@ impl ConsensusBuilder<'_> {
             .announcements
             .synced
             .get_or_init(|| raft.watch_log_progress());
-        Ok(Consensus {
+        let replica = Arc::new(Replica {
             raft,
             node,
-            log,
-            followers: network.followers,
             rpc: network.rpc,
-            announcements: network.announcements,
-            outcomes,
-            follower_commits: Arc::default(),
-            snapshots,
-            store,
-            applied,
-            settings,
-            trust,
-            auth,
-            replies,
-            timeline,
-            clock,
-            cluster_clock,
-            contact: Arc::default(),
-            disk: Arc::default(),
-            fitness: Arc::default(),
-            detector: Arc::default(),
-            changes: watch::Sender::new(()),
-            resignations: Arc::default(),
+            timing: timing.clone(),
+            log: log.clone(),
+            apply: apply.clone(),
             fence: self.fence,
-            hold: self.hold,
-            timing,
-            active_changes: Arc::default(),
-            proposing: Arc::default(),
+            changes: watch::Sender::new(()),
+        });
+        let election = Arc::new(Election::new(&replica));
+        let replication = Replication {
+            replica: replica.clone(),
+            log: log.clone(),
+            apply: apply.clone(),
+            election: election.clone(),
+            followers: network.followers,
+            announcements: network.announcements,
+            cluster_clock,
+            proposing: RwLock::default(),
+        };
+        Ok(Consensus {
+            replication: Arc::new(replication),
+            follower: Arc::new(Follower::new(&election)),
+            reconfiguration: Arc::new(Reconfiguration::new(&replica)),
+            log,
+            apply,
+            replica,
+            election,
         })
     }
 

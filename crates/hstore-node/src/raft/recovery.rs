@@ -25,7 +25,7 @@ use hstore_storage::store::{LogRange, OpenOutcome, Store, StoreConfig, StoreErro
 use hstore_storage::wal::{Recovered, Salvage, Wal, WalError, WalOptions};
 
 use super::codec::{decode_vote, encode_vote};
-use super::log_writer::wal_code;
+use super::log::writer::wal_code;
 use super::types::{Vote, raft_log_id};
 use crate::config::NodeConfig;
 use crate::damage::{COPIES_DIR, Component, Condition, Damage, History, Remedy, decide};

@@ -29,7 +29,7 @@ use hstore_storage::store::{
 use hstore_storage::wal::{LogEntry, Wal, WalError, WalOptions};
 
 use super::codec::{self, Body, CodecError};
-use super::log_writer::wal_code;
+use super::log::writer::wal_code;
 
 /// The data directory that a [`Replay`] writes to.
 pub struct ReplayTarget {

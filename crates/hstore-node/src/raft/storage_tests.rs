@@ -23,11 +23,12 @@ use openraft::type_config::TypeConfigExt as _;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, StorageError};
 
+use super::apply::snapshot_builder;
+use super::apply::state_machine::StateMachine;
 use super::codec;
-use super::log::Log;
+use super::log::entries::Log;
 use super::open::ConsensusBuilder;
 use super::snapshot::{Snapshot, SnapshotData};
-use super::state_machine::StateMachine;
 use super::types::{Entry, LeaderId, Meta, RaftLogId, StoredMembership, TypeConfig, raft_log_id};
 use crate::config::NodeConfig;
 use crate::env::{Env, Executors, InlineExecutors, WallClock};
@@ -49,7 +50,7 @@ impl Gapless {
 
 impl RaftStateMachine<TypeConfig> for Gapless {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = super::snapshot::Builder;
+    type SnapshotBuilder = snapshot_builder::Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, StoredMembership)> {
         self.0.applied_state().await
@@ -71,7 +72,7 @@ impl RaftStateMachine<TypeConfig> for Gapless {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> super::snapshot::Builder {
+    async fn get_snapshot_builder(&mut self) -> snapshot_builder::Builder {
         self.0.get_snapshot_builder().await
     }
 

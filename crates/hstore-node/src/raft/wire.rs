@@ -14,9 +14,10 @@ use openraft::raft::{
 
 use super::codec::{VoteWire, decode_entry, encode_payload};
 use super::lineage::Tenure;
-pub(crate) use super::types::{LogIdWire, decode_log_id, encode_log_id};
 use super::types::{Meta, RaftLogId, TypeConfig, Vote, core_membership, stored_membership};
 use crate::peer::{decode, encode};
+
+pub(crate) use crate::raft::types::{LogIdWire, decode_log_id, encode_log_id};
 
 /// The payload size from which a separate frame is used.
 const OWN_FRAME_BYTES_MIN: usize = 32 * 1024;

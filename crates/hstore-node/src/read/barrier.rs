@@ -45,7 +45,7 @@ impl ReadBarrier {
     ) -> Result<(), NodeError> {
         self.shutdown.check_serving()?;
         let is_recovered = self.has_recovered(Recovered::Everything);
-        if !is_recovered && self.consensus.is_fenced() {
+        if !is_recovered && self.consensus.replica.is_fenced() {
             return Err(self.not_recovered());
         }
         match consistency {
@@ -53,7 +53,7 @@ impl ReadBarrier {
             Consistency::Linearizable => match self.wait_read_index(deadline).await {
                 Ok(()) if is_recovered => Ok(()),
                 Err(NodeError::ShuttingDown) => Err(self.shutdown.stop_error()),
-                Err(NodeError::Timeout) if self.consensus.leader().is_none() => {
+                Err(NodeError::Timeout) if self.consensus.election.leader().is_none() => {
                     Err(NodeError::NoQuorum)
                 }
                 result => result.inspect(|()| self.mark_recovered(Recovered::Everything)),
@@ -67,7 +67,7 @@ impl ReadBarrier {
     /// Waits until a new read index has been applied, and records the wait in the current trace.
     async fn wait_read_index(&self, deadline: Instant) -> Result<(), NodeError> {
         let trace = trace::current();
-        let disk = self.consensus.disk();
+        let disk = self.consensus.log.disk();
         if let Some(trace) = &trace {
             trace.record(|times, now| times.asked = Some(now));
         }
@@ -86,7 +86,7 @@ impl ReadBarrier {
     pub(crate) fn mark_recovered(&self, level: Recovered) {
         if !self.has_recovered(level) {
             self.recovered.send_modify(|recovered| {
-                if !self.consensus.is_fenced() {
+                if !self.consensus.replica.is_fenced() {
                     *recovered = level.max(*recovered);
                 }
             });
@@ -107,7 +107,7 @@ impl ReadBarrier {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         let mut recovered = self.recovered.subscribe();
-        while !self.consensus.is_fenced() {
+        while !self.consensus.replica.is_fenced() {
             tokio::select! {
                 // Success wins over an expired deadline.
                 biased;
@@ -123,7 +123,7 @@ impl ReadBarrier {
     }
 
     pub(crate) fn not_recovered(&self) -> NodeError {
-        let cause = if self.consensus.is_fenced() {
+        let cause = if self.consensus.replica.is_fenced() {
             "lost data and is waiting to be replaced"
         } else {
             "has not caught up since it started"

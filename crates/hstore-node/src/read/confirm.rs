@@ -62,11 +62,16 @@ impl Confirmer {
     /// Returns a confirmed read index on the leader.
     pub(super) async fn read_index(&self, deadline: Instant) -> Option<ReadIndex> {
         let fallback = || async {
-            timeout_at(deadline, self.consensus.read_index_by_heartbeats())
-                .await
-                .ok()?
+            timeout_at(
+                deadline,
+                self.consensus.replication.read_index_by_heartbeats(),
+            )
+            .await
+            .ok()?
         };
-        let view = timeout_at(deadline, self.consensus.view()).await.ok()??;
+        let view = timeout_at(deadline, self.consensus.replication.view())
+            .await
+            .ok()??;
         if view.index.is_none() {
             return Box::pin(fallback()).await;
         }
@@ -97,6 +102,7 @@ impl Confirmer {
     ) -> Option<(u64, Bytes)> {
         let view = self
             .consensus
+            .replication
             .follower_view()
             .filter(|it| it.leader.node == leader);
         let term = view.as_ref().map_or(0, |it| it.leader.term.0);
@@ -141,7 +147,7 @@ impl Confirmer {
         term: u64,
         witnesses: &[u64],
     ) -> Option<ReadIndex> {
-        let view = self.consensus.view().await?;
+        let view = self.consensus.replication.view().await?;
         let witnesses = witnesses.iter().copied().map(NodeId);
         let nodes: Vec<_> = witnesses.chain([from, self.consensus.node()]).collect();
         // The caller followed this term when it asked, and uses the index only if its witnesses do too.
@@ -153,7 +159,11 @@ impl Confirmer {
 
     /// Responds as a witness.
     pub(crate) fn report_leader(&self, to: NodeId) -> Bytes {
-        let leader = self.consensus.follower_view().map(|it| it.leader);
+        let leader = self
+            .consensus
+            .replication
+            .follower_view()
+            .map(|it| it.leader);
         encode(&TermResponse {
             term: leader.filter(|it| it.node == to).map_or(0, |it| it.term.0),
             leader: leader.map(Into::into),

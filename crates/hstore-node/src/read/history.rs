@@ -49,7 +49,7 @@ impl LeaderClient {
         deadline: Instant,
     ) -> Option<ReadIndex> {
         let consensus = &self.consensus;
-        let last = consensus.last_log_id();
+        let last = consensus.log.last_log_id();
         let (verified_term, process) = *self.verified.lock();
         let request = |term, witnesses| {
             encode(&ReadIndexRequest {
@@ -75,9 +75,9 @@ impl LeaderClient {
         }
         // A read index is in the leader's term. If an older entry is applied there, this replica has
         // diverged, and the leader's next append fences it.
-        let applied = consensus.applied().borrow().last;
+        let applied = consensus.apply.applied().borrow().last;
         let has_diverged = applied.is_some_and(|id| id.index.0 >= index && id.term.0 < term);
-        (!has_diverged && !consensus.is_fenced()).then_some(ReadIndex {
+        (!has_diverged && !consensus.replica.is_fenced()).then_some(ReadIndex {
             index: LogIndex(index),
             uncommitted_of: uncommitted_of.map(Into::into),
         })
@@ -89,14 +89,17 @@ impl LeaderClient {
         let index = LogIndex(theirs.index);
         // A leader never loses its own entries, and it has applied those that it has up to `last`.
         if (last.term.0, last.leader.0) == (theirs.term, theirs.leader) && index < last.index {
-            consensus.fence.raise(Cause::OtherHistory(last.index));
+            consensus
+                .replica
+                .fence
+                .raise(Cause::OtherHistory(last.index));
             return None;
         }
         let own = hash_at(consensus, index).await?;
         if own == theirs.state_hash {
             return Some(());
         }
-        let membership = consensus.membership();
+        let membership = consensus.replica.membership();
         let lease = consensus.timing().lease;
         let mut hashes = BTreeMap::from([(consensus.node(), own), (leader, theirs.state_hash)]);
         let others = membership
@@ -109,7 +112,7 @@ impl LeaderClient {
         hashes.extend(responses.into_iter().flatten());
         let has_majority = |hash| membership.is_quorum(|it| hashes.get(&it) == Some(&hash));
         if has_majority(theirs.state_hash) {
-            consensus.fence.raise(Cause::OtherHistory(index));
+            consensus.replica.fence.raise(Cause::OtherHistory(index));
             return None;
         }
         tracing::error!(%leader, %index, "the leader's history differs from this node's");
@@ -139,6 +142,7 @@ impl LeaderClient {
 /// Waits until `index` is applied. Returns `None` if its hash is no longer known.
 async fn hash_at(consensus: &Consensus, index: LogIndex) -> Option<u64> {
     consensus
+        .apply
         .applied()
         .wait_for(|it| it.index() >= index)
         .await
@@ -155,6 +159,7 @@ pub(crate) async fn describe(
     let applying = timeout(consensus.timing().lease, hash_at(consensus, index));
     applying.await.map_err(|_elapsed| NodeError::Timeout)?;
     let last = consensus
+        .apply
         .applied()
         .borrow()
         .last

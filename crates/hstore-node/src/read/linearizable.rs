@@ -144,14 +144,14 @@ pub(crate) fn pipeline(
     // When this channel is full, backpressure delays further rounds.
     let (apply_tx, rx) = mpsc::channel(64);
     let apply_waiter = ApplyWaiter {
-        applied: consensus.applied(),
+        applied: consensus.apply.applied(),
         rx,
         retries: local_tx.clone(),
     };
     let confirmer = Arc::new(Confirmer::new(consensus.clone(), rpc.clone()));
     let rounds = ReadRounds {
-        applied: consensus.applied(),
-        changes: consensus.changes(),
+        applied: consensus.apply.applied(),
+        changes: consensus.replica.changes(),
         source: Arc::new(IndexSource {
             leader_client: LeaderClient::new(consensus.clone(), rpc),
             consensus,
@@ -235,7 +235,7 @@ impl ReadRounds {
             return;
         }
         let source = Arc::clone(&self.source);
-        self.overlap.on_start(source.consensus.round_trip());
+        self.overlap.on_start(source.consensus.replica.round_trip());
         self.in_flight.push(Box::pin(async move {
             let read_index = source.fetch(!group.local.is_empty()).await;
             (group, now, read_index)
@@ -257,7 +257,7 @@ impl ReadRounds {
         let Some(index) = read_index else {
             // If this node is not the leader, fail the peers' requests so that they retry
             // elsewhere.
-            if !self.source.consensus.leads_quorum() {
+            if !self.source.consensus.election.leads_quorum() {
                 group.remote.clear();
             }
             self.waiting.local.append(&mut group.local);
@@ -283,7 +283,7 @@ impl IndexSource {
         if let Some(index) = self.injected_index() {
             return Some(index);
         }
-        let leader = self.consensus.leader()?;
+        let leader = self.consensus.election.leader()?;
         let deadline = Instant::now() + self.consensus.timing().read_round;
         let round = async {
             if leader == self.consensus.node() {
@@ -310,10 +310,10 @@ impl IndexSource {
         if !Bug::ReadWithoutQuorum.is_enabled() && !Bug::FollowerReadsItself.is_enabled() {
             return None;
         }
-        let is_leader = self.consensus.leader_state().role == Role::Leader;
+        let is_leader = self.consensus.election.leader_state().role == Role::Leader;
         let is_affected = is_leader == Bug::ReadWithoutQuorum.is_enabled();
         is_affected.then(|| ReadIndex {
-            index: self.consensus.applied().borrow().index(),
+            index: self.consensus.apply.applied().borrow().index(),
             uncommitted_of: None,
         })
     }
@@ -321,10 +321,10 @@ impl IndexSource {
 
 /// Waits until `leader` is no longer the known leader.
 pub(crate) async fn leader_changed(consensus: &Consensus, leader: NodeId) {
-    let mut changes = consensus.changes();
+    let mut changes = consensus.replica.changes();
     loop {
         changes.next().await;
-        if consensus.leader() != Some(leader) {
+        if consensus.election.leader() != Some(leader) {
             return;
         }
     }

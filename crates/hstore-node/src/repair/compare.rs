@@ -113,7 +113,7 @@ pub(super) async fn compare(context: &Context, is_readable: bool) -> Result<Verd
 
 /// Returns the voters, unless they are being changed.
 pub(super) fn voters(context: &Context) -> Result<BTreeSet<NodeId>, Obstacle> {
-    match <[_; 1]>::try_from(context.consensus.membership().voters) {
+    match <[_; 1]>::try_from(context.consensus.replica.membership().voters) {
         Ok([voters]) => Ok(voters),
         Err(_joint) => Err(Obstacle::MembershipChanging),
     }
@@ -203,7 +203,7 @@ async fn digest(
     request: DigestRequest,
     on_progress: impl Fn(u64),
 ) -> Result<Digest, Obstacle> {
-    let mut applied = context.consensus.applied();
+    let mut applied = context.consensus.apply.applied();
     let reached = applied.wait_for(|applied| applied.index().0 >= request.index);
     if !matches!(timeout(CATCH_UP_TIMEOUT, reached).await, Ok(Ok(_))) {
         return Err(Obstacle::Lagging);

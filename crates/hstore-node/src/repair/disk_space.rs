@@ -51,7 +51,7 @@ pub(super) async fn run(context: Arc<Context>, executor: Executor) {
         let before = context.capacity.disk_space();
         let mut space = Space::measure(&context, &executor).await;
         if space.grade(before) != DiskSpace::Ample
-            && context.consensus.log_stats().segments > WAL_SEGMENTS_MIN
+            && context.consensus.log.log_stats().segments > WAL_SEGMENTS_MIN
             && remove_spares(&context).await.is_ok()
         {
             space = Space::measure(&context, &executor).await;
@@ -73,7 +73,7 @@ pub(super) async fn run(context: Arc<Context>, executor: Executor) {
             context.consensus.store().request_full_reclaim();
             context.capacity.wake_compaction.notify_one();
         }
-        let disk = context.consensus.disk();
+        let disk = context.consensus.log.disk();
         // During its alarm the cluster depends on this node, and clients need it to delete keys.
         disk.set_short(now == DiskSpace::Exhausted && !context.capacity.has_own_alarm());
         disk.admission
@@ -82,14 +82,14 @@ pub(super) async fn run(context: Arc<Context>, executor: Executor) {
             .poll(&context, space.for_data..space.capacity, space.reserve)
             .await;
         let pace = space.pace(&context);
-        context.consensus.pace_log(pace);
+        context.consensus.log.pace_log(pace);
         sleep(if pace.is_some() { POLL } else { 10 * POLL }).await;
     }
 }
 
 async fn remove_spares(context: &Context) -> Result<(), Obstacle> {
     let has_spares = |wal: &mut Wal| Ok(wal.stats().segments > wal.segments().count() as u64);
-    if context.consensus.with_wal(has_spares).await? {
+    if context.consensus.log.with_wal(has_spares).await? {
         supersede::remove_spares(context).await?;
     }
     Ok(())
@@ -102,7 +102,7 @@ impl Space {
         let free = executor.run(move || disk.free_bytes(&dir)).await;
         let free = free.ok().and_then(Result::ok).unwrap_or(u64::MAX);
         let store = context.consensus.store();
-        let log = context.consensus.log_stats();
+        let log = context.consensus.log.log_stats();
         let segment = u64::from(context.local.config.segment_bytes);
         let wal = log.segments * segment;
         let wal_min = WAL_SEGMENTS_MIN * segment;

@@ -70,15 +70,15 @@ async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
     let consensus = &context.consensus;
     supersede::check_free_space(context, context.local.config.segment_bytes.into()).await?;
     let start = |wal: &mut Wal| Ok((wal.start_clean_segment()?, *wal.segments().end()));
-    let (obsolete, first) = consensus.with_wal(start).await?;
+    let (obsolete, first) = consensus.log.with_wal(start).await?;
     context.state.run(move || obsolete.remove()).await??;
-    let last = consensus.last_index();
+    let last = consensus.replica.last_index();
     // Uncommitted entries may be truncated instead of applied.
     let is_applied =
-        || async { Ok(supersede::applied(context) >= last.min(consensus.last_index())) };
+        || async { Ok(supersede::applied(context) >= last.min(consensus.replica.last_index())) };
     wait_until(WAIT_MAX, Obstacle::Uncommitted, is_applied).await?;
     supersede::write_snapshot(context).await?;
-    let has_no_backlog = || async { Ok(!consensus.has_lagging_follower()) };
+    let has_no_backlog = || async { Ok(!consensus.replication.has_lagging_follower()) };
     let _they_get_a_snapshot = wait_until(FOLLOWER_WAIT, Obstacle::LogInUse, has_no_backlog).await;
     supersede::purge_before(context, first, Purge::Damage).await?;
     // A regular purge removes its files in the background.
@@ -110,7 +110,7 @@ async fn remove_snapshots(context: &Context) -> Result<(), Obstacle> {
         Ok(names.map_err(io::Error::other)?.len())
     };
     let is_done = || async {
-        context.consensus.snapshot_files().remove_old().await?;
+        context.consensus.log.snapshot_files().remove_old().await?;
         Ok(inspect(context, count).await? <= 1)
     };
     wait_until(WAIT_MAX, Obstacle::SnapshotInUse, is_done).await

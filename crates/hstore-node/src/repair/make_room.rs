@@ -29,8 +29,8 @@ impl RoomMaker {
     /// `gain` ranges from the space beside this node's data to the space without it.
     pub(super) async fn poll(&mut self, context: &Context, gain: Range<u64>, reserve: u64) {
         let consensus = &context.consensus;
-        let refused = consensus.disk().admission.refused();
-        let Some(refused) = refused.filter(|_| !consensus.is_fenced()) else {
+        let refused = consensus.log.disk().admission.refused();
+        let Some(refused) = refused.filter(|_| !consensus.replica.is_fenced()) else {
             self.waiting_since = None;
             return;
         };
@@ -39,7 +39,10 @@ impl RoomMaker {
             self.waiting_since = Some(Instant::now());
             return;
         };
-        let leader = consensus.leader().map(|it| context.monitor.space(it));
+        let leader = consensus
+            .election
+            .leader()
+            .map(|it| context.monitor.space(it));
         let has_data = context.consensus.store().stats().block_bytes > 0;
         let needed = needed_bytes(refused, leader, reserve);
         if !has_data || !needed.is_some_and(|it| gain.contains(&it)) {

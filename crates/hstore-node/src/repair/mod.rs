@@ -59,7 +59,7 @@ pub type RepairConfigSource = Box<dyn Fn(&Options) -> RepairConfig + Send>;
 /// Configures self-repair now, and again whenever the settings change.
 pub(crate) fn follow_settings(context: &Arc<Context>, source: RepairConfigSource) {
     let state = context.state.clone();
-    let mut settings = context.consensus.settings();
+    let mut settings = context.consensus.apply.settings();
     let configure = move |options: &Options| state.configure(source(options));
     configure(settings.borrow_and_update().options());
     context.tasks.spawn("repair settings", async move {
@@ -88,7 +88,7 @@ pub(crate) async fn start(context: &Arc<Context>, spare: SpareLearner) {
         save_status(context, status.clone()).await;
     }
     context.state.progress.lock().status = status;
-    context.consensus.log_damage().enable_repair();
+    context.consensus.log.log_damage().enable_repair();
     let tasks = &context.tasks;
     tasks.spawn_critical("scrub", run(context.clone(), has_restarted));
     let executor = context.env.executors.executor("disk space");
@@ -117,7 +117,7 @@ async fn run(context: Arc<Context>, mut has_restarted: bool) {
     let mut reclaimer = Reclaimer::new(&context);
     loop {
         let _elapsed = timeout(TICK, repair.wake.notified()).await;
-        if context.consensus.is_fenced() {
+        if context.consensus.replica.is_fenced() {
             continue;
         }
         let erasures = std::mem::take(&mut repair.progress.lock().erasures);
@@ -163,7 +163,7 @@ fn back_off(previous: Option<Duration>) -> Duration {
 
 /// Returns whether this node has yet to take over from its former ID.
 fn has_predecessor(context: &Context) -> bool {
-    let members = context.consensus.membership().members;
+    let members = context.consensus.replica.membership().members;
     let mut older = members.range(..context.consensus.node());
     older.any(|(_, member)| *member.startup_name() == *context.local.own_name())
 }

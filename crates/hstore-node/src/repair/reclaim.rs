@@ -29,7 +29,7 @@ pub(super) struct Reclaimer {
 impl Reclaimer {
     pub(super) fn new(context: &Context) -> Reclaimer {
         Reclaimer {
-            appended: (context.consensus.appended_bytes(), Instant::now()),
+            appended: (context.consensus.log.appended_bytes(), Instant::now()),
             settled: Revision(0),
             retry: None,
             engine_bytes: 0,
@@ -41,7 +41,7 @@ impl Reclaimer {
         if since.elapsed() < TICK {
             return;
         }
-        self.appended = (context.consensus.appended_bytes(), Instant::now());
+        self.appended = (context.consensus.log.appended_bytes(), Instant::now());
         let is_idle = self.appended.0 - before < IDLE_BYTES_PER_SECOND * since.elapsed().as_secs();
         if self.retry.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
@@ -65,12 +65,12 @@ impl Reclaimer {
         if !is_due || context.checkpoints.is_log_needed() {
             return Ok(());
         }
-        if consensus.log_stats().segments > 1 {
-            let segments = consensus.with_wal(|wal| Ok(wal.segments())).await?;
+        if consensus.log.log_stats().segments > 1 {
+            let segments = consensus.log.with_wal(|wal| Ok(wal.segments())).await?;
             // The spare files go first, because the snapshot may need their space.
             supersede::remove_spares(context).await?;
             supersede::write_snapshot(context).await?;
-            consensus.snapshot_files().remove_old().await?;
+            consensus.log.snapshot_files().remove_old().await?;
             supersede::purge_before(context, *segments.end(), Purge::Idle).await?;
             tracing::info!("reclaimed disk space from the WAL");
         }

@@ -86,8 +86,8 @@ pub(super) async fn scrub(context: &Context, has_restarted: bool) -> bool {
 
 /// Returns the size of the snapshots and the log.
 async fn durable_bytes(context: &Context) -> u64 {
-    let snapshots = context.consensus.snapshot_files().sizes().await;
-    snapshots.unwrap_or_default().values().sum::<u64>() + context.consensus.log_stats().bytes
+    let snapshots = context.consensus.log.snapshot_files().sizes().await;
+    snapshots.unwrap_or_default().values().sum::<u64>() + context.consensus.log.log_stats().bytes
 }
 
 async fn begin(context: &Context) {
@@ -183,6 +183,7 @@ async fn matches_majority(context: &Context, findings: &mut Findings) -> Result<
     let name = |node| {
         context
             .consensus
+            .replica
             .recorded_member(node)
             .unwrap_or_default()
             .name
@@ -242,7 +243,7 @@ async fn apply(
         Remedy::Manual(reason) => {
             if findings.is_damaged(Component::Hash) {
                 // Wrong data must not be served, even if the node cannot replace itself.
-                context.consensus.fence.raise(cause());
+                context.consensus.replica.fence.raise(cause());
             }
             return Err(reason.into());
         }
@@ -264,13 +265,14 @@ async fn apply(
             // The leader sends the data.
             if !context
                 .consensus
+                .election
                 .leader()
                 .is_some_and(|it| findings.majority.contains(&it))
             {
                 return Err(Obstacle::LeaderOutvoted);
             }
             tracing::warn!("replacing this member's data with that of the majority");
-            context.consensus.fence.raise(cause());
+            context.consensus.replica.fence.raise(cause());
             Some(consent)
         }
         // A learner is never needed. One of two voters can never be spared, and a short outage is
@@ -294,7 +296,7 @@ async fn apply(
 }
 
 async fn supersede_damaged(context: &Context, findings: &Findings) -> Result<(), Obstacle> {
-    let files = context.consensus.snapshot_files();
+    let files = context.consensus.log.snapshot_files();
     let components = [Component::Wal, Component::Snapshot, Component::OldSnapshot];
     let [wal, snapshot, old_snapshot] = components.map(|it| findings.is_damaged(it));
     if !(wal || snapshot || old_snapshot) {

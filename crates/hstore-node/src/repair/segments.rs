@@ -34,13 +34,13 @@ pub(crate) async fn repair_segments(context: Arc<Context>, executor: Executor) {
     loop {
         sleep(pause).await;
         if context.shutdown.needs_scrub.swap(false, Ordering::Relaxed)
-            || context.consensus.log_damage().is_pending()
+            || context.consensus.log.log_damage().is_pending()
         {
             request_scrub(&context);
         }
         let requested = context.state.progress.lock().requested_replacement.take();
         if let Some(reason) = requested {
-            let is_full = async { context.consensus.disk().admission.refused().is_some() };
+            let is_full = async { context.consensus.log.disk().admission.refused().is_some() };
             replace(&context, reason, is_full).await;
         }
         let Err(reason) = repair_all(&context, &executor).await else {
@@ -49,7 +49,7 @@ pub(crate) async fn repair_segments(context: Arc<Context>, executor: Executor) {
         };
         if pause == POLL {
             tracing::error!(%reason, "cannot repair a damaged segment yet");
-        } else if context.consensus.hold.is_active() {
+        } else if context.consensus.apply.hold.is_active() {
             give_up_replica(&context, &executor, &reason).await;
         } else {
             request_scrub(&context);
@@ -91,8 +91,8 @@ async fn replace(context: &Context, reason: Cause, is_still_needed: impl Future<
     };
     match permission.await {
         Ok(_permission) => {
-            if is_still_needed.await && !context.consensus.is_leader() {
-                context.consensus.fence.raise(reason);
+            if is_still_needed.await && !context.consensus.election.is_leader() {
+                context.consensus.replica.fence.raise(reason);
                 std::future::pending::<()>().await;
             }
         }
@@ -154,7 +154,7 @@ fn report(context: &Context, name: &str) -> bool {
 }
 
 async fn fetch_missing(context: &Context, damaged: &mut DamagedSegment) {
-    let members = context.consensus.membership().members.into_keys();
+    let members = context.consensus.replica.membership().members.into_keys();
     for peer in members.filter(|it| *it != context.consensus.node()) {
         for range in damaged.missing.clone() {
             let deadline = Instant::now() + CALL_TIMEOUT;

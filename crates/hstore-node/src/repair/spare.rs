@@ -45,7 +45,7 @@ impl SpareLearner {
         loop {
             sleep(POLL).await;
             let limit = self.state.config().replace_voter_after;
-            let state = limit.map(|_| self.consensus.leader_state());
+            let state = limit.map(|_| self.consensus.election.leader_state());
             let Some(state) = state.filter(|it| it.role == Role::Leader && it.quorum) else {
                 dead_polls.clear();
                 continue;
@@ -70,9 +70,9 @@ impl SpareLearner {
     fn is_dead(&self, membership: &Membership, voter: NodeId) -> bool {
         let mut namesakes = namesakes(membership, voter);
         let links = self.monitor.reported_links();
-        !self.consensus.is_responsive(voter)
+        !self.consensus.replica.is_responsive(voter)
             && !links.values().any(|links| links.contains(&voter))
-            && !namesakes.any(|successor| self.consensus.is_responsive(successor))
+            && !namesakes.any(|successor| self.consensus.replica.is_responsive(successor))
     }
 
     /// Returns the oldest learner that is ready to vote and is neither a replica nor another member's
@@ -106,7 +106,10 @@ impl SpareLearner {
             return Ok(());
         }
         let replaced = BTreeSet::from([voter]);
-        let change = self.consensus.promote(membership, spare, &replaced);
+        let change = self
+            .consensus
+            .reconfiguration
+            .promote(membership, spare, &replaced);
         let result = timeout(CHANGE_TIMEOUT, change).await;
         result
             .unwrap_or(Err(ChangeError::Unknown))

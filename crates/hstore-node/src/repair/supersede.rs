@@ -38,15 +38,15 @@ pub(super) async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
     let consensus = &context.consensus;
     check_free_space(context, context.local.config.segment_bytes.into()).await?;
     let start = |wal: &mut Wal| wal.start_segment().map(|()| *wal.segments().end());
-    let segment = consensus.with_wal(start).await?;
+    let segment = consensus.log.with_wal(start).await?;
     // The last entries may commit only once a follower has a snapshot instead of the damaged ones.
     write_snapshot(context).await?;
     context.checkpoints.purge(Purge::Damage).await?;
-    let last = consensus.last_index();
+    let last = consensus.replica.last_index();
     let deadline = Instant::now() + WAIT_MAX;
     let mut purged_at = Instant::now();
     // Uncommitted entries may be truncated instead of applied.
-    while applied(context) < last.min(consensus.last_index()) {
+    while applied(context) < last.min(consensus.replica.last_index()) {
         if Instant::now() >= deadline {
             return Err(Obstacle::Uncommitted);
         }
@@ -60,7 +60,7 @@ pub(super) async fn replace_wal(context: &Context) -> Result<(), Obstacle> {
     }
     write_snapshot(context).await?;
     purge_before(context, segment, Purge::Damage).await?;
-    consensus.log_damage().take();
+    consensus.log.log_damage().take();
     Ok(())
 }
 
@@ -70,8 +70,8 @@ pub(super) async fn write_snapshot(context: &Context) -> Result<(), Obstacle> {
     let applied = applied(context);
     let started_at = Instant::now();
     let mut requested_at: Option<Instant> = None;
-    while consensus.is_snapshot_damaged()
-        || consensus.snapshot_log_id().map(|id| id.index) < Some(applied)
+    while consensus.log.is_snapshot_damaged()
+        || consensus.log.snapshot_log_id().map(|id| id.index) < Some(applied)
     {
         if started_at.elapsed() >= SNAPSHOT_TIMEOUT {
             return Err(Obstacle::SnapshotTimeout);
@@ -81,7 +81,7 @@ pub(super) async fn write_snapshot(context: &Context) -> Result<(), Obstacle> {
         }
         if requested_at.is_none_or(|at| at.elapsed() >= REQUEST_INTERVAL) {
             requested_at = Some(Instant::now());
-            consensus.build_snapshot().await;
+            consensus.replica.build_snapshot().await;
         }
         sleep(POLL).await;
     }
@@ -91,7 +91,7 @@ pub(super) async fn write_snapshot(context: &Context) -> Result<(), Obstacle> {
 /// Waits until no snapshot needs a segment that has been repaired.
 pub(super) async fn release_segments(context: &Context) -> Result<(), Obstacle> {
     if context.consensus.store().is_checkpoint_damaged() {
-        context.consensus.snapshot_files().mark_damaged();
+        context.consensus.log.snapshot_files().mark_damaged();
         write_snapshot(context).await?;
     }
     Ok(())
@@ -129,11 +129,11 @@ pub(super) async fn purge_before(
 /// Removes the WAL files that hold no entries, and returns the first remaining segment.
 pub(super) async fn remove_spares(context: &Context) -> Result<u64, Obstacle> {
     let shrink = |wal: &mut Wal| Ok((wal.shrink()?, *wal.segments().start()));
-    let (obsolete, first) = context.consensus.with_wal(shrink).await?;
+    let (obsolete, first) = context.consensus.log.with_wal(shrink).await?;
     context.state.run(move || obsolete.remove()).await??;
     Ok(first)
 }
 
 pub(super) fn applied(context: &Context) -> LogIndex {
-    context.consensus.applied().borrow().index()
+    context.consensus.apply.applied().borrow().index()
 }

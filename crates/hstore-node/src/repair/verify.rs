@@ -73,7 +73,11 @@ impl Findings {
     /// Verifies the snapshots and the WAL, from which the store can be rebuilt.
     pub(super) async fn verify_durable_files(&mut self, context: &Context) {
         let wal = async {
-            let scrub = context.consensus.with_wal(|wal| Ok(wal.scrub())).await?;
+            let scrub = context
+                .consensus
+                .log
+                .with_wal(|wal| Ok(wal.scrub()))
+                .await?;
             drive(context, scrub).await
         };
         self.add_all(Component::Wal, wal.await);
@@ -85,7 +89,7 @@ impl Findings {
     /// Adds the damage that a read of the log has found. The scrub bypasses the page cache, and
     /// would miss damage there.
     pub(super) fn add_failed_read(&mut self, context: &Context) {
-        let error = context.consensus.log_damage().take();
+        let error = context.consensus.log.log_damage().take();
         self.blocks_replication = error.is_some();
         if let Some(error) = error
             && !self.is_damaged(Component::Wal)
@@ -97,7 +101,7 @@ impl Findings {
     }
 
     async fn verify_snapshots(&mut self, context: &Context) -> Result<(), Obstacle> {
-        let files = context.consensus.snapshot_files();
+        let files = context.consensus.log.snapshot_files();
         let newest = || files.newest().map(|(path, _header)| path);
         let mut paths = files.sizes().await?;
         paths.extend(newest().map(|path| (path, 0)));

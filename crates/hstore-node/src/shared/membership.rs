@@ -44,7 +44,7 @@ impl Shared {
             cluster: self.identity.cluster,
             cluster_name: self.identity.cluster_name.clone(),
             node,
-            membership: self.consensus.membership(),
+            membership: self.consensus.replica.membership(),
         })
     }
 }

@@ -12,8 +12,8 @@ use crate::peer::{Report, decode, encode};
 impl Shared {
     /// Handles a probe from a peer. The request holds the sender's peer address.
     pub(crate) fn respond_to_probe(&self, from: NodeId, request: &Bytes) -> Bytes {
-        if self.consensus.is_fenced()
-            && self.consensus.leader() == Some(from)
+        if self.consensus.replica.is_fenced()
+            && self.consensus.election.leader() == Some(from)
             && let Some(address) = decode(request)
         {
             // The leader may have joined or moved in the entries that this node lost.
@@ -21,7 +21,7 @@ impl Shared {
         }
         self.monitor.record_inbound(from);
         let mut links = self.monitor.established_links();
-        if self.members.is_leaving() || self.consensus.avoids_leadership() {
+        if self.members.is_leaving() || self.consensus.election.avoids_leadership() {
             // Such a node must not attract leadership.
             links.clear();
         }
@@ -32,8 +32,8 @@ impl Shared {
             links: links.into_iter().map(|peer| peer.0).collect(),
             process: self.prober.process,
             peer_address: self.config.peer_address.clone(),
-            is_fenced: self.consensus.is_fenced(),
-            needs_full_timeout: !self.consensus.is_adaptive(),
+            is_fenced: self.consensus.replica.is_fenced(),
+            needs_full_timeout: !self.consensus.election.is_adaptive(),
             space: self.capacity.space_report(),
             replacements_per_day: self.repair.state.config().replacements_per_day,
             memory_bytes: self.config.memory_bytes.unwrap_or(0),
@@ -48,12 +48,12 @@ impl Shared {
                 .collect(),
             has_stalled: self.monitor.has_stalled(),
             index_peak_bytes: index_peak_bytes.max(self.store().index_usage().bytes) as u64,
-            is_out_of_memory: self.consensus.is_out_of_memory(),
+            is_out_of_memory: self.consensus.election.is_out_of_memory(),
             cannot_commit: !self.blocking_voters.lock().is_empty(),
             is_caught_up: self.members.is_caught_up(),
             clock: self.consensus.cluster_clock().reading(),
-            syncs: Some(self.consensus.sync_report()),
-            applied: self.consensus.applied().borrow().index().0,
+            syncs: Some(self.consensus.election.sync_report()),
+            applied: self.consensus.apply.applied().borrow().index().0,
         })
     }
 }

@@ -78,11 +78,14 @@ impl Shared {
         {
             *reply = Reply::TooLarge;
         }
-        self.consensus.replies.charge(std::slice::from_mut(outcome));
+        self.consensus
+            .apply
+            .replies
+            .charge(std::slice::from_mut(outcome));
     }
 
     async fn read_deferred(&self, txn: &mut Reply, deadline: Instant) -> Option<()> {
-        let total = self.consensus.replies.permit();
+        let total = self.consensus.apply.replies.permit();
         for reply in txn.deferred_ranges() {
             let Reply::DeferredRange(range) = reply else {
                 continue;
@@ -94,7 +97,7 @@ impl Shared {
                 Consistency::Serializable
             };
             let range = Range::clone(range);
-            let permit = Some(self.consensus.replies.permit());
+            let permit = Some(self.consensus.apply.replies.permit());
             let read = self.range_within(&Principal::Node, range, consistency, deadline, permit);
             *reply = Reply::Range(read.await.ok()?.1.ok()?);
             total.take(reply.record_bytes()).then_some(())?;

@@ -14,15 +14,15 @@ impl Shared {
         Header {
             cluster: self.identity.cluster,
             member: self.identity.node,
-            term: self.consensus.term(),
+            term: self.consensus.replica.term(),
             revision,
         }
     }
 
     /// Returns the status that this node reports to its peers.
     pub(crate) fn member_report(&self) -> MemberReport {
-        let state = self.consensus.reported_state(&self.monitor);
-        let positions = self.consensus.positions();
+        let state = self.consensus.election.reported_state(&self.monitor);
+        let positions = self.consensus.replica.positions();
         let store = self.store().stats();
         MemberReport {
             role: state.role,
@@ -36,7 +36,7 @@ impl Shared {
             version: self.config.version.clone(),
             uptime: self.started.elapsed(),
             note: self.note.lock().clone(),
-            settings: self.consensus.settings().borrow().version(),
+            settings: self.consensus.apply.settings().borrow().version(),
         }
     }
 

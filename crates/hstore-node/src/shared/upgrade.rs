@@ -118,7 +118,7 @@ impl Shared {
         op: UpgradeOp,
         deadline: Instant,
     ) -> Result<UpgradeStatus, OpError> {
-        let leader = self.consensus.leader().ok_or(OpError::Retry)?;
+        let leader = self.consensus.election.leader().ok_or(OpError::Retry)?;
         if leader == self.identity.node {
             return self.execute_upgrade(op).await;
         }
@@ -144,21 +144,26 @@ impl Shared {
     }
 
     async fn execute_upgrade(&self, op: UpgradeOp) -> Result<UpgradeStatus, OpError> {
-        let membership = self.consensus.membership();
+        let membership = self.consensus.replica.membership();
         let mut status = self.survey_versions(&membership).await;
         if op == UpgradeOp::Status || status.current == status.target {
             return Ok(status);
         }
         status.check_members()?;
         // A member that was added meanwhile has not been asked.
-        if self.consensus.membership() != membership || !self.consensus.has_applied_own_term() {
+        if self.consensus.replica.membership() != membership
+            || !self.consensus.replica.has_applied_own_term()
+        {
             return Err(OpError::Retry);
         }
         let version = ClusterVersion(status.target);
         let revision = self.store().revision();
         tracing::info!(%revision, "the rollback window has ended on request");
         tracing::info!(%version, "raising the cluster version");
-        self.consensus.propose_cluster_version(version).await;
+        self.consensus
+            .replication
+            .propose_cluster_version(version)
+            .await;
         status.current = self.store().cluster_version().0;
         if status.current < status.target {
             return Err(OpError::Unknown);

@@ -133,7 +133,7 @@ impl Shared {
         let current = || self.store().cluster_version();
         self.wait_for_startup(|| current() >= version, deadline)
             .await?;
-        let mut applied = self.consensus.applied();
+        let mut applied = self.consensus.apply.applied();
         while current() < ClusterVersion::MINIMUM {
             let changed = timeout_at(deadline, applied.changed()).await;
             changed
@@ -151,7 +151,7 @@ impl Shared {
     ) -> Result<(), NodeError> {
         // Without a quorum, report that instead of asking for an upgrade.
         self.barrier.caught_up(deadline).await?;
-        let mut applied = self.consensus.applied();
+        let mut applied = self.consensus.apply.applied();
         let raised = async { while !is_done() && applied.changed().await.is_ok() {} };
         let _elapsed = timeout_at(deadline.min(Instant::now() + VERSION_WAIT), raised).await;
         Ok(())

@@ -49,7 +49,7 @@ pub(super) async fn run(calls: Arc<Calls>, key: Bytes) {
 impl Calls {
     /// Takes the next calls to evaluate. If there are none, unregisters the key's task.
     fn next_chain(&self, key: &Bytes) -> Option<Vec<Call>> {
-        let is_leader = self.consensus.leads_quorum();
+        let is_leader = self.consensus.election.leads_quorum();
         let now = Instant::now();
         let mut state = self.state.lock();
         let waiting = state.waiting.get_mut(key)?;

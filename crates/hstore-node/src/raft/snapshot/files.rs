@@ -106,7 +106,7 @@ impl SnapshotFiles {
             .transpose()
     }
 
-    pub(super) fn record_sent(&self, node: NodeId, snapshot: SentSnapshot) {
+    pub(in crate::raft) fn record_sent(&self, node: NodeId, snapshot: SentSnapshot) {
         self.sent.lock().insert(node, snapshot);
     }
 
@@ -125,7 +125,7 @@ impl SnapshotFiles {
         self.postponed.lock().insert(node, until);
     }
 
-    pub(super) fn is_postponed(&self, node: NodeId) -> bool {
+    pub(in crate::raft) fn is_postponed(&self, node: NodeId) -> bool {
         let mut postponed = self.postponed.lock();
         postponed.retain(|_, until| *until > Instant::now());
         postponed.contains_key(&node)
@@ -224,7 +224,7 @@ impl SnapshotFiles {
         &self.executor
     }
 
-    pub(super) fn set_newest(&self, path: PathBuf, header: SnapshotHeader) {
+    pub(in crate::raft) fn set_newest(&self, path: PathBuf, header: SnapshotHeader) {
         *self.newest.lock() = Some((path, header));
         self.is_damaged.store(false, Ordering::Relaxed);
         self.remove_unused();
@@ -268,7 +268,10 @@ pub(crate) fn snapshot_code(error: &SnapshotError) -> ErrorCode {
     }
 }
 
-pub(super) fn file_snapshot(path: PathBuf, header: &SnapshotHeader) -> io::Result<Snapshot> {
+pub(in crate::raft) fn file_snapshot(
+    path: PathBuf,
+    header: &SnapshotHeader,
+) -> io::Result<Snapshot> {
     Ok(Snapshot {
         meta: meta(header.last, &header.membership)?,
         snapshot: SnapshotData::File(path),

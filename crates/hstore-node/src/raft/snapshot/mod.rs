@@ -1,11 +1,8 @@
-//! Snapshots: built from the store, sent by the leader, and installed by a follower.
-//! `snapshot_inbox` receives them.
+//! The snapshot files of a replica. `apply` builds them, `replication` sends them, and `follower`
+//! receives them.
 
-mod build;
 mod files;
 mod install;
-mod send;
 
-pub(crate) use build::Builder;
+pub(super) use files::file_snapshot;
 pub(crate) use files::{SentSnapshot, Snapshot, SnapshotData, SnapshotFiles, meta, snapshot_code};
-pub(crate) use send::send_snapshot;
