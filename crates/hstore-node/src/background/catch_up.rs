@@ -25,7 +25,7 @@ pub(crate) struct CatchUp {
     pub(crate) monitor: Monitor,
     pub(crate) rpc: RpcClient,
     pub(crate) members: Arc<Members>,
-    pub(crate) reads: ReadQueue,
+    pub(crate) queue: ReadQueue,
     pub(crate) is_behind: watch::Sender<bool>,
 }
 
@@ -71,7 +71,7 @@ impl CatchUp {
         {
             return Err(NodeError::NoQuorum);
         }
-        self.reads.ready(deadline).await
+        self.queue.ready(deadline).await
     }
 
     /// Identifies the leadership. After a rollback, another process can lead the same term.

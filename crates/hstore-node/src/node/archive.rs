@@ -43,7 +43,7 @@ impl Node {
     /// Returns the state of continuous backup, or `None` if it is off. Without news from the
     /// archiver, the age keeps growing.
     pub fn archive_status(&self) -> Option<ArchiveStatus> {
-        self.shared.archive.status()
+        self.shared.backups.archive.status()
     }
 
     /// Replaces the result of [`Node::archive_status`].
@@ -53,7 +53,7 @@ impl Node {
         fitness
             .has_failing_backup
             .store(is_failing, std::sync::atomic::Ordering::Relaxed);
-        self.shared.archive.set_status(status);
+        self.shared.backups.archive.set_status(status);
     }
 
     /// Fetches the leader's status, and gives it this node's warning, if any.
@@ -69,7 +69,7 @@ impl Node {
         }
         let warning = warning.map(|text| format!("{}: {text}", shared.local.effective().name));
         let body = Bytes::from(warning.unwrap_or_default());
-        let response = shared.rpc.call(leader, kind::ARCHIVE, body, deadline);
+        let response = shared.peers.rpc.call(leader, kind::ARCHIVE, body, deadline);
         decode(&response.await.ok()?)
     }
 }

@@ -1,17 +1,15 @@
 //! Builds the parts of a node on top of its replica, and connects them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::backup::BACKUPS_MAX;
 use super::concurrency::CLAIMS_MAX;
-use super::peer_server::SESSIONS_MAX;
 use crate::background::checkpoints::Checkpoints;
 use crate::capacity::Capacity;
 use crate::config::NodeConfig;
-use crate::env::{Env, ReadPool};
+use crate::env::Env;
 use crate::identity::Identity;
 use crate::lease::{self, RenewalRounds, Renewer};
 use crate::local_member::LocalMember;
@@ -20,22 +18,16 @@ use crate::membership::prober::Prober;
 use crate::membership::router::LeaderRouter;
 use crate::metadata_files::MetadataFiles;
 use crate::peer::{Monitor, RpcClient};
-use crate::propose::{InternalProposer, Proposer, QueueLimits};
-use crate::raft::{Consensus, FastFailover, SnapshotInbox};
-use crate::read::barrier::ReadBarrier;
+use crate::propose::{Proposer, QueueLimits};
+use crate::raft::Consensus;
 use crate::read::linearizable::{self, ApplyWaiter, ReadRounds};
-use crate::read::response_budget::ResponsePool;
 use crate::repair;
 use crate::runtime::{Shutdown, Tasks};
 use crate::shared::Shared;
-use crate::shared::archive::ArchiveReports;
-use crate::status::{LeaderState, Recovered};
+use crate::shared::parts::{Backups, Leases, Peers, Reads, Writes};
+use crate::status::LeaderState;
 use crate::sync::Mutex;
-use crate::trace::RemoteTraces;
 use crate::watch::{Hub, WatchLimits};
-
-/// The maximum number of reads in the read pool. Further reads wait, up to their deadline.
-const POOLED_READS_MAX: usize = 64;
 
 /// The parts that exist once the replica is open.
 pub(super) struct Foundation {
@@ -105,29 +97,17 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
     });
     let files = Arc::new(files);
     let capacity = Arc::new(Capacity::new(&local, &monitor));
-    let snapshot_inbox = SnapshotInbox::new(
-        identity.cluster,
-        consensus.log.snapshot_files().clone(),
-        &config,
-    );
-    let readers = ReadPool::new(env.executors.clone(), POOLED_READS_MAX);
-    let barrier = Arc::new(ReadBarrier {
+    let prober = Prober {
         consensus: consensus.clone(),
-        reads: reads.clone(),
+        local: local.clone(),
+        rpc: rpc.clone(),
+        monitor: monitor.clone(),
         shutdown: shutdown.clone(),
-        leader_state: leader_state.subscribe(),
-        recovered: watch::Sender::new(Recovered::Nothing),
-        failed_read_indexes: 0.into(),
-    });
+        process,
+    };
+    let peers = Peers::new(prober, identity.cluster);
+    let reads = Reads::new(reads, &local, &env, &shutdown);
     let shared = Shared {
-        prober: Arc::new(Prober {
-            consensus: consensus.clone(),
-            local: local.clone(),
-            rpc: rpc.clone(),
-            monitor: monitor.clone(),
-            shutdown: shutdown.clone(),
-            process,
-        }),
         router: Arc::new(LeaderRouter {
             config: config.clone(),
             consensus: consensus.clone(),
@@ -136,25 +116,13 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
             shutdown: shutdown.clone(),
             tasks: tasks.clone(),
         }),
-        proposer: InternalProposer {
-            queue: queue.clone(),
-            store: store.clone(),
-        },
-        transfers: members.transfers.clone(),
+        writes: Writes::new(queue, store.clone(), &config),
+        leases: Leases { renewals, renewer },
         started: Instant::now(),
         closed: closed.subscribe(),
         note: Mutex::default(),
-        directory: rpc.directory().clone(),
-        slow_links: Arc::default(),
-        blocking_voters: Arc::default(),
-        sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
-        fast_failover: FastFailover::new(consensus.election.clone(), rpc.clone()),
-        is_behind: watch::Sender::new(false),
-        responses: ResponsePool::new(config.response_limits),
         hub: Arc::new(Hub::new(store, watches)),
-        remote_traces: RemoteTraces::new(config.is_tracing),
         claims: Arc::new(Semaphore::new(CLAIMS_MAX)),
-        hashes: Arc::new(Semaphore::new(1)),
         repair: Arc::new(repair::Context {
             checkpoints: Checkpoints {
                 consensus: consensus.clone(),
@@ -169,37 +137,28 @@ pub(super) fn assemble(foundation: Foundation) -> (Arc<Shared>, Workers, watch::
             identity: identity.clone(),
             files: files.clone(),
             capacity: capacity.clone(),
-            snapshot_inbox: snapshot_inbox.clone(),
-            barrier: barrier.clone(),
-            readers: readers.clone(),
+            snapshot_inbox: peers.snapshot_inbox.clone(),
+            barrier: reads.barrier.clone(),
+            readers: reads.pool.clone(),
             members: members.clone(),
             monitor: monitor.clone(),
             rpc: rpc.clone(),
             shutdown: shutdown.clone(),
             tasks: tasks.clone(),
         }),
-        backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
-        backup_executor: OnceLock::new(),
-        archive: ArchiveReports::default(),
+        backups: Backups::default(),
         config,
         env,
         identity,
         local,
         shutdown,
         tasks,
-        rpc,
-        monitor,
         consensus,
+        peers,
         members,
-        queue,
         reads,
-        renewals,
-        renewer,
         files,
         capacity,
-        snapshot_inbox,
-        readers,
-        barrier,
     };
     let workers = Workers {
         proposer,

@@ -26,9 +26,6 @@ use crate::raft::snapshot_code;
 use crate::shared::Shared;
 use crate::status::Header;
 
-/// The maximum number of concurrent backups. Each retains the segments that it started with.
-pub(super) const BACKUPS_MAX: usize = 2;
-
 /// The maximum number of restarts caused by a snapshot being installed during the backup.
 const RESTARTS_MAX: u32 = 3;
 
@@ -65,12 +62,12 @@ impl Node {
     pub async fn backup_as(&self, encode: Encode, deadline: Instant) -> Result<Backup, NodeError> {
         self.shared.check_serving()?;
         self.recovered(deadline).await?;
-        let slot = Arc::clone(&self.shared.backups).acquire_owned();
+        let slot = Arc::clone(&self.shared.backups.permits).acquire_owned();
         let Ok(Ok(permit)) = timeout_at(deadline, slot).await else {
             return Err(NodeError::Overloaded);
         };
         let open = || self.shared.env.executors.executor("backup");
-        let executor = self.shared.backup_executor.get_or_init(open).clone();
+        let executor = self.shared.backups.executor.get_or_init(open).clone();
         let (snapshot, outgoing) = self.prepare_backup(&executor, encode, deadline).await?;
         Ok(Backup {
             shared: self.shared.clone(),
@@ -159,7 +156,7 @@ impl Backup {
         let Some(mut outgoing) = self.outgoing.take() else {
             return Err(NodeError::Invalid("the backup was aborted"));
         };
-        let reading = self.shared.readers.run_long(move || {
+        let reading = self.shared.reads.pool.run_long(move || {
             let chunk = outgoing.next(bytes_max);
             chunk.map(|chunk| (chunk, outgoing))
         });

@@ -45,9 +45,13 @@ impl Node {
         let disk = shared.consensus.log.disk();
         let detector = shared.consensus.election.detector();
         HealthStats {
-            linked_peers: shared.monitor.links(),
-            failed_heartbeats: shared.rpc.failed_heartbeats.load(Ordering::Relaxed),
-            failed_read_indexes: shared.barrier.failed_read_indexes.load(Ordering::Relaxed),
+            linked_peers: shared.peers.monitor.links(),
+            failed_heartbeats: shared.peers.rpc.failed_heartbeats.load(Ordering::Relaxed),
+            failed_read_indexes: shared
+                .reads
+                .barrier
+                .failed_read_indexes
+                .load(Ordering::Relaxed),
             slow_applies: shared.consensus.apply.applied().borrow().slow_chunks,
             is_disk_unhealthy: disk.is_unhealthy(),
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
@@ -81,13 +85,13 @@ impl Node {
 
     /// Returns the members that fall further behind this leader.
     pub fn slow_links(&self) -> Vec<SlowLink> {
-        self.shared.slow_links.lock().clone()
+        self.shared.peers.slow_links.lock().clone()
     }
 
     /// Returns the peers that respond to heartbeats but would get no entries from this node, by
     /// name and with the symptom.
     pub fn faulty_links(&self) -> Vec<(String, String)> {
-        let links = self.shared.monitor.faulty_links().into_iter();
+        let links = self.shared.peers.monitor.faulty_links().into_iter();
         links
             .map(|(peer, fault)| (self.name_of(peer), fault.to_string()))
             .collect()
@@ -95,16 +99,16 @@ impl Node {
 
     /// Returns the names of the voters whose stalled replication keeps this leader from committing.
     pub fn blocking_voters(&self) -> Vec<String> {
-        let voters = self.shared.blocking_voters.lock().clone();
+        let voters = self.shared.peers.blocking_voters.lock().clone();
         voters.into_iter().map(|it| self.name_of(it)).collect()
     }
 
     /// Returns why this node's writes fail although it has a leader, if they do.
     pub fn write_problem(&self) -> Option<&'static str> {
         let consensus = &self.shared.consensus;
-        let monitor = &self.shared.monitor;
+        let monitor = &self.shared.peers.monitor;
         let leader = consensus.election.leader()?;
-        if !self.shared.blocking_voters.lock().is_empty()
+        if !self.shared.peers.blocking_voters.lock().is_empty()
             || monitor.report(leader).is_some_and(|it| it.cannot_commit)
         {
             return Some("the leader's entries reach no majority");
@@ -152,7 +156,7 @@ impl Node {
     /// A linearizable read does not show this, because it uses only outgoing connections.
     pub async fn is_reachable(&self, deadline: Instant) -> bool {
         let shared = &self.shared;
-        let demand = &self.shared.monitor.demand;
+        let demand = &self.shared.peers.monitor.demand;
         let membership = shared.consensus.replica.membership();
         let mut voters: Vec<NodeId> = membership.members.keys().copied().collect();
         voters.retain(|node| *node != shared.identity.node && membership.is_voter(*node));
@@ -164,6 +168,7 @@ impl Node {
             let _turn = demand.asking.acquire().await;
             let call = |node| {
                 shared
+                    .peers
                     .rpc
                     .call(node, kind::PROBE_NOW, Bytes::new(), deadline)
             };

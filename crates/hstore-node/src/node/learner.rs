@@ -22,12 +22,13 @@ impl Node {
         let leader = shared
             .consensus
             .election
-            .reported_state(&shared.monitor)
+            .reported_state(&shared.peers.monitor)
             .leader?;
         let body = if leader == shared.identity.node {
             encode_lags(&shared.consensus)
         } else {
             let call = shared
+                .peers
                 .rpc
                 .call(leader, kind::LEARNER_LAGS, Bytes::new(), deadline);
             call.await.ok()?
@@ -51,7 +52,7 @@ impl Node {
 
     /// Fails while this node is a learner that is catching up or cut off, or is out of memory.
     pub fn check_lag(&self) -> Result<(), NodeError> {
-        if *self.shared.is_behind.borrow() {
+        if *self.shared.reads.is_behind.borrow() {
             return Err(self.behind());
         }
         Ok(())
@@ -59,13 +60,13 @@ impl Node {
 
     /// Waits until [`Node::check_lag`] succeeds, or until the deadline.
     pub async fn await_lag(&self, deadline: Instant) {
-        let mut is_behind = self.shared.is_behind.subscribe();
+        let mut is_behind = self.shared.reads.is_behind.subscribe();
         drop(timeout_at(deadline, is_behind.wait_for(|it| !it)).await);
     }
 
     /// Resolves once [`Node::check_lag`] has failed for so long that streams should move elsewhere.
     pub async fn fell_behind(&self) -> NodeError {
-        let mut is_behind = self.shared.is_behind.subscribe();
+        let mut is_behind = self.shared.reads.is_behind.subscribe();
         loop {
             // This node owns the sender, so the channel stays open.
             drop(is_behind.wait_for(|it| *it).await);

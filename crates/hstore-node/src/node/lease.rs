@@ -26,7 +26,10 @@ impl Node {
     ) -> Result<(Header, Outcome), NodeError> {
         let shared = &self.shared;
         shared.check_serving()?;
-        let renewed = shared.renewals.renew(principal.clone(), lease, deadline);
+        let renewed = shared
+            .leases
+            .renewals
+            .renew(principal.clone(), lease, deadline);
         let Some((revision, ttl)) = renewed.await else {
             // Boxed to keep the future small for the common case.
             let command = Command::RenewLease { lease };
@@ -78,6 +81,7 @@ impl Node {
             ))
         };
         shared
+            .reads
             .barrier
             .wait(Consistency::Linearizable, deadline)
             .await?;
@@ -101,7 +105,12 @@ impl Node {
         };
         let mut at_least = Duration::ZERO;
         if let Some(leader) = open_under
-            && let Some(age) = self.shared.renewer.age(lease, leader, deadline).await?
+            && let Some(age) = self
+                .shared
+                .leases
+                .renewer
+                .age(lease, leader, deadline)
+                .await?
         {
             // An open lease cannot expire yet, however old its last renewal is.
             let ttl = Duration::from_secs(state.ttl.unsigned_abs());
@@ -136,6 +145,7 @@ impl Node {
     ) -> Result<(Header, Vec<i64>), NodeError> {
         let shared = &self.shared;
         shared
+            .reads
             .barrier
             .wait(Consistency::Linearizable, deadline)
             .await?;
@@ -162,7 +172,7 @@ impl Node {
         observer: impl Fn(&Store, &LeaseEnd<'_>) + Send + Sync + 'static,
     ) {
         let state = self.leader_state();
-        let recovered = self.shared.barrier.recovered.subscribe();
+        let recovered = self.shared.reads.barrier.recovered.subscribe();
         let node = self.shared.identity.node;
         self.shared.store().observe_lease_ends(move |store, end| {
             if state.borrow().leader == Some(node) && *recovered.borrow() == Recovered::Everything {

@@ -50,9 +50,9 @@ impl Node {
     ) -> Result<(Header, Result<KeyHash, Refusal>), NodeError> {
         let shared = &self.shared;
         shared.check_alive()?;
-        shared.barrier.recovered(deadline).await?;
+        shared.reads.barrier.recovered(deadline).await?;
         // The semaphore is never closed.
-        let Ok(_permit) = timeout_at(deadline, shared.hashes.acquire()).await else {
+        let Ok(_permit) = timeout_at(deadline, shared.reads.hashes.acquire()).await else {
             return Err(NodeError::Timeout);
         };
         'restart: loop {

@@ -39,7 +39,7 @@ impl Node {
     /// Returns a number that grows while this node receives and installs its first snapshot. Its
     /// lag behind the leader does not fall during that time, which can be minutes.
     pub fn snapshot_progress(&self) -> u64 {
-        self.shared.snapshot_inbox.progress()
+        self.shared.peers.snapshot_inbox.progress()
     }
 
     /// Adds an allocated node as a learner and promotes it once it has caught up. The progress
@@ -94,7 +94,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.shared.check_alive()?;
-        self.shared.prober.check_moved(node, &member).await?;
+        self.shared.peers.prober.check_moved(node, &member).await?;
         let op = LeaderOp::Update(node, member);
         let moving = self.shared.router.run_on_leader(&op, deadline);
         self.shared
@@ -108,7 +108,11 @@ impl Node {
     /// leader after all its addresses have changed. The hint lapses when the membership records
     /// another address. If it fails, the node alternates between it and the recorded address.
     pub fn hint_peer_address(&self, node: NodeId, address: String) {
-        self.shared.directory.hint_address(node, address);
+        self.shared
+            .peers
+            .rpc
+            .directory()
+            .hint_address(node, address);
     }
 
     /// Changes a member's peer address. A running member overrides it with the one that it

@@ -28,9 +28,6 @@ use crate::shared::upgrade::UpgradeOp;
 /// is not read.
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 
-/// The maximum number of incoming peer connections. Further ones are rejected.
-pub(super) const SESSIONS_MAX: usize = 1024;
-
 impl Node {
     /// Accepts an incoming peer connection.
     pub fn accept(&self, hello: &Hello, duplex: Duplex) -> Result<(), AcceptError> {
@@ -38,7 +35,7 @@ impl Node {
         if shared.shutdown.reason().is_some() || shared.tasks.is_stopping() {
             return Err(AcceptError::Unavailable);
         }
-        shared.directory.admit(hello)?;
+        shared.peers.rpc.directory().admit(hello)?;
         // Each of the leader's attempts would leave another window of entries in memory.
         if matches!(hello.class, Class::Append | Class::Snapshot)
             && (shared.consensus.log.disk().refuses_replication()
@@ -46,7 +43,7 @@ impl Node {
         {
             return Err(AcceptError::Unavailable);
         }
-        let permit = shared.sessions.clone().try_acquire_owned();
+        let permit = shared.peers.sessions.clone().try_acquire_owned();
         let permit = permit.map_err(|_full| AcceptError::Unavailable)?;
         let serving = serve(shared.clone(), *hello, duplex);
         shared.tasks.spawn("session", async move {
@@ -72,8 +69,8 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
             }
             Class::Control => serve_control(&shared, from, duplex).await,
             Class::Forward => {
-                let queue = shared.queue.clone();
-                let traces = shared.remote_traces.clone();
+                let queue = shared.writes.queue.clone();
+                let traces = shared.writes.remote_traces.clone();
                 // A client expects to find its own write on the node that it wrote to.
                 let on_request = |commits_early| {
                     shared
@@ -85,6 +82,7 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
             }
             Class::Snapshot => {
                 shared
+                    .peers
                     .snapshot_inbox
                     .serve(from, &shared.consensus.follower, duplex)
                     .await;
@@ -93,10 +91,10 @@ async fn serve(shared: Arc<Shared>, hello: Hello, duplex: Duplex) {
     };
     tokio::select! {
         biased;
-        () = shared.directory.admission_revoked(&hello) => {
+        () = shared.peers.rpc.directory().admission_revoked(&hello) => {
             tracing::info!(%from, "closing the connection of a removed member");
         }
-        () = serving => shared.fast_failover.on_disconnect(from),
+        () = serving => shared.peers.fast_failover.on_disconnect(from),
     }
 }
 
@@ -143,11 +141,11 @@ async fn handle_rpc(
             shared.shutdown.needs_scrub.store(true, Ordering::Relaxed);
             Ok(Bytes::new())
         }
-        kind::RENEW_LEASES => shared.renewer.serve_renew(from, &body).await,
-        kind::LEASE_AGE => shared.renewer.serve_age(&body),
-        kind::FOLLOWER_TERM => Ok(shared.reads.confirmer.report_leader(from)),
+        kind::RENEW_LEASES => shared.leases.renewer.serve_renew(from, &body).await,
+        kind::LEASE_AGE => shared.leases.renewer.serve_age(&body),
+        kind::FOLLOWER_TERM => Ok(shared.reads.queue.confirmer.report_leader(from)),
         kind::LEADER_DOWN | kind::LEADER_SILENT => {
-            let response = shared.fast_failover.handle_poll(kind, &body).await;
+            let response = shared.peers.fast_failover.handle_poll(kind, &body).await;
             response.ok_or_else(Rejection::malformed)
         }
         kind::PING => Ok(Bytes::new()),
@@ -160,6 +158,7 @@ async fn handle_rpc(
         }
         kind::TEST_LINKS => {
             let testing = shared
+                .members
                 .transfers
                 .examiner
                 .could_lead(from, decode_request(&body)?);
@@ -167,12 +166,12 @@ async fn handle_rpc(
         }
         kind::PROBE => Ok(shared.respond_to_probe(from, &body)),
         kind::PROBE_NOW => {
-            shared.monitor.demand.requested.notify_one();
+            shared.peers.monitor.demand.requested.notify_one();
             Ok(Bytes::new())
         }
         kind::LEARNER_LAGS => Ok(super::learner::encode_lags(&shared.consensus)),
         kind::STATUS => Ok(encode_report(&shared.member_report())),
-        kind::ARCHIVE => Ok(shared.archive.respond(from, &body)),
+        kind::ARCHIVE => Ok(shared.backups.archive.respond(from, &body)),
         kind::IN_SERVICE => {
             shared.check_serving()?;
             shared.members.confirm_service()
@@ -186,7 +185,7 @@ async fn handle_rpc(
         _ => {
             let (op, is_own_report) = LeaderOp::decode(kind, &body)?;
             if is_own_report && let LeaderOp::Update(node, member) = &op {
-                shared.prober.check_moved(*node, member).await?;
+                shared.peers.prober.check_moved(*node, member).await?;
             }
             let reply = shared.members.execute(op).await;
             reply.map(OpReply::encode).map_err(OpError::into_rejection)
@@ -202,12 +201,13 @@ async fn respond_with_read_index(
     let consensus = &shared.consensus;
     let unverified = request
         .last_index
-        .filter(|_| request.verified_process != Some(shared.prober.process));
+        .filter(|_| request.verified_process != Some(shared.peers.prober.process));
     // Read before the leadership is confirmed, because a former leader may truncate its log.
     let common = unverified
         .map(|it| LogIndex(it).min(consensus.log.last_log_id().unwrap_or_default().index));
     let witnessed = shared
         .reads
+        .queue
         .confirmer
         .index_for(from, request.term, &request.witnesses);
     let ReadIndex {
@@ -217,13 +217,13 @@ async fn respond_with_read_index(
         index
     } else {
         let deadline = Instant::now() + consensus.timing().read_round;
-        shared.reads.index(deadline).await?
+        shared.reads.queue.index(deadline).await?
     };
     let history = match common {
         Some(common) => Some(
             Box::pin(history::describe(
                 consensus,
-                shared.prober.process,
+                shared.peers.prober.process,
                 common.max(index),
             ))
             .await?,

@@ -36,7 +36,7 @@ impl Node {
 
     /// Returns a memory permit for a new response. Hold it for as long as the response exists.
     pub fn response_permit(&self) -> Arc<ResponsePermit> {
-        self.shared.responses.permit()
+        self.shared.reads.responses.permit()
     }
 
     /// Like [`Node::response_permit`], but a read waits for memory until `deadline`. If the response
@@ -46,7 +46,10 @@ impl Node {
         deadline: Instant,
         cost: Option<fn(usize) -> usize>,
     ) -> Arc<ResponsePermit> {
-        self.shared.responses.permit_with(Some(deadline), cost)
+        self.shared
+            .reads
+            .responses
+            .permit_with(Some(deadline), cost)
     }
 
     /// Reads a range, charging the response to `permit` if there is one.
@@ -69,7 +72,11 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Header, Result<Page, Refusal>), NodeError> {
-        self.shared.barrier.wait(consistency, deadline).await?;
+        self.shared
+            .reads
+            .barrier
+            .wait(consistency, deadline)
+            .await?;
         let client = ClientId::of(&request.principal);
         let read = move |store: &Store| store.page(&request);
         let (revision, page) = client.scope(self.shared.read_long(deadline, read)).await?;
@@ -108,7 +115,11 @@ impl Node {
         deadline: Instant,
         permit: &Arc<ResponsePermit>,
     ) -> Result<(Header, Vec<Record>), NodeError> {
-        self.shared.barrier.wait(consistency, deadline).await?;
+        self.shared
+            .reads
+            .barrier
+            .wait(consistency, deadline)
+            .await?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let read = self.shared.read_within(
             principal,
@@ -141,6 +152,7 @@ impl Node {
         permit: &Arc<ResponsePermit>,
     ) -> Result<(Header, Outcome), NodeError> {
         self.shared
+            .reads
             .barrier
             .wait(Consistency::Linearizable, deadline)
             .await?;
@@ -183,6 +195,6 @@ impl Node {
 
     /// Waits until this node has applied every entry committed before the call.
     pub fn caught_up(&self, deadline: Instant) -> impl Future<Output = Result<(), NodeError>> {
-        self.shared.barrier.caught_up(deadline)
+        self.shared.reads.barrier.caught_up(deadline)
     }
 }

@@ -43,7 +43,11 @@ pub(crate) async fn run(shared: Arc<Shared>, progress: Progress, was_fenced_at_s
     }
     let cause = shared.consensus.replica.fenced().await;
     let reason = &cause.to_string();
-    shared.barrier.recovered.send_replace(Recovered::Nothing);
+    shared
+        .reads
+        .barrier
+        .recovered
+        .send_replace(Recovered::Nothing);
     shared.hub.close();
     tracing::error!(reason, "this member no longer votes or serves data");
     // After a restart, new damage must not hide the original cause.
@@ -100,6 +104,7 @@ async fn current_limit(shared: &Shared) -> Result<u32, NodeError> {
         .leader()
         .ok_or(NodeError::NoQuorum)?;
     let report = shared
+        .peers
         .prober
         .probe(leader)
         .await
@@ -129,7 +134,7 @@ async fn add_successor(
 async fn take_over(shared: &Shared, deadline: Instant) -> Result<(), NodeError> {
     let id = shared.identity.node;
     loop {
-        shared.barrier.caught_up(deadline).await?;
+        shared.reads.barrier.caught_up(deadline).await?;
         let membership = shared.consensus.replica.membership();
         let mut members = membership.members.iter();
         let Some((&old, _)) = members.find(|(other, member)| {

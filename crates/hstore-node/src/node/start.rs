@@ -49,23 +49,27 @@ impl Node {
 
     /// Returns whether the applied state is at least as new as anything this node has served.
     pub fn is_recovered(&self) -> bool {
-        self.shared.barrier.has_recovered(Recovered::Everything)
+        self.shared
+            .reads
+            .barrier
+            .has_recovered(Recovered::Everything)
     }
 
     /// Returns whether that holds for [`Node::auth`], which may be the case earlier.
     pub fn is_auth_recovered(&self) -> bool {
-        self.shared.barrier.has_recovered(Recovered::Auth)
+        self.shared.reads.barrier.has_recovered(Recovered::Auth)
     }
 
     /// Waits until [`Node::is_recovered`]. Fails with the retryable code `no_quorum` at the
     /// deadline, or after a few seconds if there is no leader.
     pub fn recovered(&self, deadline: Instant) -> impl Future<Output = Result<(), NodeError>> {
-        self.shared.barrier.recovered(deadline)
+        self.shared.reads.barrier.recovered(deadline)
     }
 
     /// Waits until [`Node::is_auth_recovered`], and fails like [`Node::recovered`].
     pub async fn auth_recovered(&self, deadline: Instant) -> Result<(), NodeError> {
         self.shared
+            .reads
             .barrier
             .wait_for(Recovered::Auth, deadline)
             .await
@@ -145,7 +149,7 @@ async fn start(
     };
     let (shared, workers, closed) = assemble(foundation);
     if is_current {
-        shared.barrier.mark_recovered(Recovered::Everything);
+        shared.reads.barrier.mark_recovered(Recovered::Everything);
     }
     shared.repair.state.progress.lock().status.damage = repairs;
     let is_damaged = !shared.store().damaged_segments().is_empty();
@@ -182,14 +186,20 @@ async fn find_place_in_cluster(shared: &Shared) -> Result<(), StartError> {
         }
     }
     shared
-        .directory
+        .peers
+        .rpc
+        .directory()
         .set_membership(&consensus.replica.membership());
-    shared.directory.set_topology(shared.store().topology());
+    shared
+        .peers
+        .rpc
+        .directory()
+        .set_topology(shared.store().topology());
     check_new_name(shared)?;
     let recorded = consensus.replica.recorded_address(consensus.node());
     if recorded.as_deref().map(host_port) != Some(shared.config.peer_address.as_str()) {
         // Check before this process can campaign or serve requests as that member.
-        shared.prober.halt_if_duplicate().await;
+        shared.peers.prober.halt_if_duplicate().await;
     }
     Ok(())
 }

@@ -25,7 +25,10 @@ impl Node {
         let shared = &self.shared;
         let positions = shared.consensus.replica.positions();
         let stats = shared.store().stats();
-        let mut state = shared.consensus.election.reported_state(&shared.monitor);
+        let mut state = shared
+            .consensus
+            .election
+            .reported_state(&shared.peers.monitor);
         if shared.shutdown.reason().is_some() {
             state.role = Role::Stopped;
             state.quorum = false;
@@ -63,8 +66,8 @@ impl Node {
                 state_hash: stats.state_hash,
             },
             log_bytes: shared.consensus.log.log_stats().bytes,
-            proposals_waiting: shared.queue.waiting(),
-            reads_waiting: shared.reads.waiting(),
+            proposals_waiting: shared.writes.queue.waiting(),
+            reads_waiting: shared.reads.queue.waiting(),
             watches: shared.hub.stats(),
             quota_bytes: effective.quota_bytes,
             alarms: notices.alarms.clone(),
@@ -84,7 +87,11 @@ impl Node {
                     let alive = shared.shutdown.reason().is_none();
                     alive.then(|| shared.member_report())
                 } else {
-                    let request = shared.rpc.call(*node, kind::STATUS, Bytes::new(), deadline);
+                    let request =
+                        shared
+                            .peers
+                            .rpc
+                            .call(*node, kind::STATUS, Bytes::new(), deadline);
                     request.await.ok().as_ref().and_then(decode_report)
                 };
                 MemberStatus {
@@ -159,12 +166,12 @@ impl Node {
 
     /// Returns the heartbeat round-trip times per peer, measured while this node was leader.
     pub fn round_trips(&self) -> Vec<(NodeId, RoundTrips)> {
-        self.shared.rpc.round_trips()
+        self.shared.peers.rpc.round_trips()
     }
 
     /// Takes the receiver of traces of forwarded requests. Returns `None` if it was already taken
     /// or tracing is disabled.
     pub fn take_remote_traces(&self) -> Option<mpsc::Receiver<RemoteTrace>> {
-        self.shared.remote_traces.take_receiver()
+        self.shared.writes.remote_traces.take_receiver()
     }
 }

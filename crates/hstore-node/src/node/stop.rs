@@ -30,14 +30,14 @@ impl Node {
                 let timing = shared.consensus.timing();
                 let limit =
                     half.min(Instant::now() + timing.with_election(timing.transfer_at_stop));
-                let transfer = shared.transfers.hand_over(Reason::Departure);
+                let transfer = shared.members.transfers.hand_over(Reason::Departure);
                 let transfer = shared.tasks.seeded("transfer", transfer);
                 if !matches!(timeout_at(limit, transfer).await, Ok(Ok(Some(_)))) {
                     tracing::info!("stopping without a leadership transfer");
                 }
             }
             // Remaining proposals fail with `OutcomeUnknown` if submitted, or else `ShuttingDown`.
-            let _drained = timeout_at(half, shared.queue.drained()).await;
+            let _drained = timeout_at(half, shared.writes.queue.drained()).await;
             shared.shutdown.trigger(StopReason::Requested);
         }
         let mut closed = shared.closed.clone();
@@ -109,7 +109,7 @@ pub(super) async fn close(shared: Arc<Shared>, flusher: Executor, closed: watch:
         let log = consensus.log.close_log().await;
         let log =
             log.inspect_err(|error| tracing::warn!("the log was not closed cleanly: {error}"));
-        let is_current = log.is_ok() && shared.barrier.has_recovered(Recovered::Everything);
+        let is_current = log.is_ok() && shared.reads.barrier.has_recovered(Recovered::Everything);
         let close = move || {
             if is_current {
                 store.close()

@@ -35,8 +35,8 @@ use crate::watch::{catch_up, run_tail};
 
 /// Builds a task from clones of the parts that have the names of its fields.
 macro_rules! task {
-    ($shared:ident => $task:ident($($part:ident),+)) => {
-        $task { $($part: $shared.$part.clone()),+ }
+    ($shared:ident => $task:ident($($part:ident $(in $group:ident)?),+)) => {
+        $task { $($part: $shared$(.$group)?.$part.clone()),+ }
     };
 }
 
@@ -79,8 +79,8 @@ pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
         consensus.replica.is_fenced(),
     );
     tasks.spawn_critical("replacement", replacing);
-    if !shared.barrier.has_recovered(Recovered::Everything) {
-        let barrier = shared.barrier.clone();
+    if !shared.reads.barrier.has_recovered(Recovered::Everything) {
+        let barrier = shared.reads.barrier.clone();
         tasks.spawn(
             "recovery",
             recovery::run(consensus.clone(), barrier, startup.trusts_log),
@@ -91,8 +91,8 @@ pub(super) async fn spawn_all(shared: &Arc<Shared>, startup: Startup) {
 pub(super) async fn start_repair(shared: &Shared) {
     let spare = SpareLearner {
         consensus: shared.consensus.clone(),
-        monitor: shared.monitor.clone(),
-        proposer: shared.proposer.clone(),
+        monitor: shared.peers.monitor.clone(),
+        proposer: shared.writes.proposer.clone(),
         capacity: shared.capacity.clone(),
         members: shared.members.clone(),
         state: shared.repair.state.clone(),
@@ -111,7 +111,9 @@ fn spawn_watches_and_leases(shared: &Shared) {
         run_tail(hub.clone(), history.clone(), applied, interval),
     );
     tasks.spawn_critical("watch catch-up", catch_up(hub, history));
-    let expiry = task!(shared => LeaseExpiry(consensus, proposer, renewer));
+    let expiry = task!(shared => LeaseExpiry(
+        consensus, proposer in writes, renewer in leases
+    ));
     tasks.spawn_critical("lease expiry", expiry.run());
 }
 
@@ -119,7 +121,8 @@ fn spawn_membership(shared: &Shared, leader_state: watch::Sender<LeaderState>) {
     let tasks = &shared.tasks;
     let consensus = || shared.consensus.clone();
     let parts = task!(shared => ReconcilerParts(
-        consensus, local, files, members, proposer, router, rpc, shutdown, tasks
+        consensus, local, files, members, proposer in writes, router, rpc in peers, shutdown,
+        tasks
     ));
     tasks.spawn_critical(
         "reconciler",
@@ -127,17 +130,23 @@ fn spawn_membership(shared: &Shared, leader_state: watch::Sender<LeaderState>) {
     );
     tasks.spawn_critical(
         "events",
-        events::publish(consensus(), shared.monitor.clone(), leader_state),
+        events::publish(consensus(), shared.peers.monitor.clone(), leader_state),
     );
     tasks.spawn_critical(
         "duplicate check",
-        duplicate::run(consensus(), shared.prober.clone()),
+        duplicate::run(consensus(), shared.peers.prober.clone()),
     );
-    let version = task!(shared => VersionRaiser(consensus, local, monitor, files));
+    let version = task!(shared => VersionRaiser(
+        consensus, local, monitor in peers, files
+    ));
     tasks.spawn("cluster version", version.run());
-    let pacing = task!(shared => JoinPacing(consensus, local, monitor, capacity, queue));
+    let pacing = task!(shared => JoinPacing(
+        consensus, local, monitor in peers, capacity, queue in writes
+    ));
     tasks.spawn_critical("join pacing", pacing.run());
-    let topology = task!(shared => TopologyPublisher(consensus, local, proposer));
+    let topology = task!(shared => TopologyPublisher(
+        consensus, local, proposer in writes
+    ));
     tasks.spawn_critical("topology", topology.run());
 }
 
@@ -150,55 +159,84 @@ fn spawn_leadership(shared: &Shared) {
             .consensus
             .election
             .clone()
-            .run_elections(shared.rpc.clone(), tasks.clone()),
+            .run_elections(shared.peers.rpc.clone(), tasks.clone()),
     );
     tasks.spawn_critical(
         "heartbeats",
         send_heartbeats(consensus(), shared.local.clone()),
     );
-    let check = task!(shared => LeaderCheck(consensus, monitor, transfers));
+    let check = task!(shared => LeaderCheck(
+        consensus, monitor in peers, transfers in members
+    ));
     tasks.spawn_critical("connectivity", check.run());
-    let stalls = task!(shared => StallCheck(consensus, monitor, rpc, transfers, blocking_voters));
+    let stalls = task!(shared => StallCheck(
+        consensus, monitor in peers, rpc in peers, transfers in members, blocking_voters in peers
+    ));
     tasks.spawn_critical("stalls", stalls.run());
-    tasks.spawn_critical("fast failover", shared.fast_failover.clone().run());
-    tasks.spawn_critical("silence", shared.fast_failover.clone().watch_heartbeats());
-    let preference = task!(shared => PreferredLeader(consensus, monitor, members));
+    tasks.spawn_critical("fast failover", shared.peers.fast_failover.clone().run());
+    tasks.spawn_critical(
+        "silence",
+        shared.peers.fast_failover.clone().watch_heartbeats(),
+    );
+    let preference = task!(shared => PreferredLeader(
+        consensus, monitor in peers, members
+    ));
     tasks.spawn_critical("preferred leader", preference.run());
 }
 
 fn spawn_health(shared: &Shared) {
     let tasks = &shared.tasks;
-    let transfers = shared.transfers.clone();
-    let probes = task!(shared => Probes(consensus, monitor, capacity, prober));
+    let transfers = shared.members.transfers.clone();
+    let probes = task!(shared => Probes(
+        consensus, monitor in peers, capacity, prober in peers
+    ));
     tasks.spawn_critical("probes", probes.run());
     tasks.spawn_critical(
         "disk health",
         disk::run(shared.consensus.clone(), transfers),
     );
-    let catch_up =
-        task!(shared => CatchUp(consensus, local, monitor, rpc, members, reads, is_behind));
+    let catch_up = task!(shared => CatchUp(
+        consensus, local, monitor in peers, rpc in peers, members, queue in reads,
+        is_behind in reads
+    ));
     tasks.spawn_critical("catch-up", catch_up.run());
     tasks.spawn_critical("time steps", time_steps::run(shared.consensus.clone()));
-    let links = task!(shared => LinkCheck(consensus, monitor, rpc));
+    let links = task!(shared => LinkCheck(
+        consensus, monitor in peers, rpc in peers
+    ));
     tasks.spawn_critical("link check", links.run());
-    let slow_links = task!(shared => SlowLinkCheck(consensus, monitor, rpc, slow_links));
+    let slow_links = task!(shared => SlowLinkCheck(
+        consensus, monitor in peers, rpc in peers, slow_links in peers
+    ));
     tasks.spawn_critical("slow links", slow_links.run());
 }
 
 fn spawn_storage(shared: &Shared, flusher: Executor) {
     let tasks = &shared.tasks;
     let compactor = shared.env.executors.executor("compact");
-    let store = || task!(shared => StoreMaintenance(consensus, local, capacity, shutdown));
+    let store = || {
+        task!(shared => StoreMaintenance(
+            consensus, local, capacity, shutdown
+        ))
+    };
     tasks.spawn_critical("flusher", store().flush(flusher.clone()));
     tasks.spawn_critical("compaction", store().compact(compactor.clone()));
-    let retention = task!(shared => AutoCompaction(consensus, local, proposer));
+    let retention = task!(shared => AutoCompaction(
+        consensus, local, proposer in writes
+    ));
     tasks.spawn_critical("auto compaction", retention.run(compactor.clone()));
-    let least_memory = task!(shared => LeastMemory(consensus, local, monitor, proposer, renewer));
+    let least_memory = task!(shared => LeastMemory(
+        consensus, local, monitor in peers, proposer in writes, renewer in leases
+    ));
     tasks.spawn_critical("least memory", least_memory.run());
-    let index = task!(shared => IndexBudget(consensus, local, monitor, proposer, capacity));
+    let index = task!(shared => IndexBudget(
+        consensus, local, monitor in peers, proposer in writes, capacity
+    ));
     tasks.spawn_critical("index budget", index.run());
-    let quota =
-        task!(shared => Quota(consensus, local, monitor, proposer, capacity, prober, shutdown));
+    let quota = task!(shared => Quota(
+        consensus, local, monitor in peers, proposer in writes, capacity, prober in peers,
+        shutdown
+    ));
     tasks.spawn_critical("quota", quota.run(flusher));
     tasks.spawn_critical("log maintenance", shared.repair.checkpoints.clone().run());
     tasks.spawn_critical(

@@ -4,8 +4,8 @@ use hstore_core::capacity::{self, Usage};
 use hstore_core::machine::Machine;
 
 use super::Node;
-use super::backup::BACKUPS_MAX;
 use super::concurrency::CLAIMS_MAX;
+use crate::shared::parts::BACKUPS_MAX;
 
 impl Node {
     /// Measures the limits without blocking. Omits the replicated ones while an entry is being
@@ -17,7 +17,7 @@ impl Node {
         let index_max = shared.config.index_bytes_max;
         let mut all = store.try_with_machine(Machine::usage).unwrap_or_default();
         all.extend(shared.hub.usage());
-        all.extend(shared.queue.usage());
+        all.extend(shared.writes.queue.usage());
         all.extend([
             capacity::QUOTA.usage(store.stats().used_bytes(), quota_bytes),
             capacity::INDEX.usage(
@@ -29,13 +29,13 @@ impl Node {
                 },
             ),
             capacity::BACKUPS.usage(
-                BACKUPS_MAX - shared.backups.available_permits(),
+                BACKUPS_MAX - shared.backups.permits.available_permits(),
                 BACKUPS_MAX,
             ),
             capacity::LOCK_WAITERS
                 .usage(CLAIMS_MAX - shared.claims.available_permits(), CLAIMS_MAX),
-            capacity::PENDING_READS.usage(shared.reads.waiting(), shared.config.reads_max),
-            shared.responses.usage(&capacity::RANGE_RESPONSES),
+            capacity::PENDING_READS.usage(shared.reads.queue.waiting(), shared.config.reads_max),
+            shared.reads.responses.usage(&capacity::RANGE_RESPONSES),
             shared.consensus.apply.replies.usage(),
         ]);
         all

@@ -6,6 +6,7 @@ pub(crate) mod archive;
 mod injected_bugs;
 mod membership;
 mod needed_values;
+pub(crate) mod parts;
 mod probe;
 mod read;
 mod scans;
@@ -13,39 +14,28 @@ mod status;
 pub(crate) mod upgrade;
 mod write;
 
-use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use hstore_core::id::NodeId;
 use hstore_storage::store::{Store, StoreFault};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
+use self::parts::{Backups, Leases, Peers, Reads, Writes};
 use crate::capacity::Capacity;
 use crate::config::NodeConfig;
-use crate::env::{Env, Executor, ReadPool};
+use crate::env::Env;
 use crate::error::NodeError;
 use crate::identity::Identity;
-use crate::lease::{RenewalQueue, Renewer};
 use crate::local_member::LocalMember;
 use crate::membership::leader::Members;
-use crate::membership::prober::Prober;
 use crate::membership::router::LeaderRouter;
-use crate::membership::transfer::Transfers;
 use crate::metadata_files::MetadataFiles;
-use crate::peer::{Directory, Monitor, RpcClient};
-use crate::propose::{InternalProposer, Queue};
-use crate::raft::{Consensus, FastFailover, SnapshotInbox};
-use crate::read::barrier::ReadBarrier;
-use crate::read::linearizable::ReadQueue;
-use crate::read::response_budget::ResponsePool;
+use crate::raft::Consensus;
 use crate::repair;
 use crate::runtime::{Shutdown, Tasks};
-use crate::status::SlowLink;
 use crate::sync::Mutex;
-use crate::trace::RemoteTraces;
 use crate::watch::Hub;
 
 /// The parts of a node, for the requests of clients and peers.
@@ -60,52 +50,20 @@ pub(crate) struct Shared {
     pub(crate) closed: watch::Receiver<bool>,
     /// Opaque status data set by the host program.
     pub(crate) note: Mutex<Bytes>,
-
-    // Peers and consensus.
-    pub(crate) directory: Directory,
-    pub(crate) rpc: RpcClient,
-    pub(crate) monitor: Monitor,
-    pub(crate) prober: Arc<Prober>,
-    pub(crate) slow_links: Arc<Mutex<Vec<SlowLink>>>,
-    /// The voters whose stalled replication keeps this leader from committing.
-    pub(crate) blocking_voters: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// Limits the number of incoming peer connections.
-    pub(crate) sessions: Arc<Semaphore>,
     pub(crate) consensus: Consensus,
-    pub(crate) snapshot_inbox: SnapshotInbox,
-    pub(crate) fast_failover: FastFailover,
+    pub(crate) peers: Peers,
     pub(crate) members: Arc<Members>,
-    pub(crate) transfers: Transfers,
     pub(crate) router: Arc<LeaderRouter>,
-
-    // Requests.
-    pub(crate) queue: Queue,
-    pub(crate) proposer: InternalProposer,
-    pub(crate) reads: ReadQueue,
-    pub(crate) barrier: Arc<ReadBarrier>,
-    /// Whether this node is a learner that is catching up or cut off, or is out of memory.
-    pub(crate) is_behind: watch::Sender<bool>,
-    pub(crate) readers: ReadPool,
-    pub(crate) responses: Arc<ResponsePool>,
-    pub(crate) renewals: RenewalQueue,
-    pub(crate) renewer: Arc<Renewer>,
+    pub(crate) writes: Writes,
+    pub(crate) reads: Reads,
+    pub(crate) leases: Leases,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) remote_traces: RemoteTraces,
     /// Limits the number of waiting lock and election claims.
     pub(crate) claims: Arc<Semaphore>,
-    /// Allows one hash computation at a time; others wait.
-    pub(crate) hashes: Arc<Semaphore>,
-
-    // Storage.
     pub(crate) files: Arc<MetadataFiles>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) repair: Arc<repair::Context>,
-    /// Limits the number of concurrent backups.
-    pub(crate) backups: Arc<Semaphore>,
-    /// Created on first use, since most nodes never serve a backup.
-    pub(crate) backup_executor: OnceLock<Executor>,
-    /// The state of continuous backup, set by the host program.
-    pub(crate) archive: archive::ArchiveReports,
+    pub(crate) backups: Backups,
 }
 
 impl Shared {

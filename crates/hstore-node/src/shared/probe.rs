@@ -17,10 +17,10 @@ impl Shared {
             && let Some(address) = decode(request)
         {
             // The leader may have joined or moved in the entries that this node lost.
-            self.directory.override_address(from, address);
+            self.peers.rpc.directory().override_address(from, address);
         }
-        self.monitor.record_inbound(from);
-        let mut links = self.monitor.established_links();
+        self.peers.monitor.record_inbound(from);
+        let mut links = self.peers.monitor.established_links();
         if self.members.is_leaving() || self.consensus.election.avoids_leadership() {
             // Such a node must not attract leadership.
             links.clear();
@@ -30,7 +30,7 @@ impl Shared {
         encode(&Report {
             version: ClusterVersion::SUPPORTED.0,
             links: links.into_iter().map(|peer| peer.0).collect(),
-            process: self.prober.process,
+            process: self.peers.prober.process,
             peer_address: self.config.peer_address.clone(),
             is_fenced: self.consensus.replica.is_fenced(),
             needs_full_timeout: !self.consensus.election.is_adaptive(),
@@ -41,15 +41,16 @@ impl Shared {
             stores_stamps: true,
             rollback_window,
             faulty_links: self
+                .peers
                 .monitor
                 .faulty_links()
                 .into_keys()
                 .map(|peer| peer.0)
                 .collect(),
-            has_stalled: self.monitor.has_stalled(),
+            has_stalled: self.peers.monitor.has_stalled(),
             index_peak_bytes: index_peak_bytes.max(self.store().index_usage().bytes) as u64,
             is_out_of_memory: self.consensus.election.is_out_of_memory(),
-            cannot_commit: !self.blocking_voters.lock().is_empty(),
+            cannot_commit: !self.peers.blocking_voters.lock().is_empty(),
             is_caught_up: self.members.is_caught_up(),
             clock: self.consensus.cluster_clock().reading(),
             syncs: Some(self.consensus.election.sync_report()),

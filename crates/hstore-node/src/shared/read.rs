@@ -29,7 +29,7 @@ impl Shared {
         deadline: Instant,
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<(Header, Result<RangeResult, Refusal>), NodeError> {
-        self.barrier.wait(consistency, deadline).await?;
+        self.reads.barrier.wait(consistency, deadline).await?;
         let attempt = if range.keys.is_one() {
             self.store()
                 .try_range_within(principal, &range, budget_of(permit.as_ref()))
@@ -56,7 +56,7 @@ impl Shared {
         range: &Range,
         permit: Option<&Arc<ResponsePermit>>,
     ) -> Result<Attempt, StoreFault> {
-        let _turn = self.readers.inline_turn().await;
+        let _turn = self.reads.pool.inline_turn().await;
         let attempt = self
             .store()
             .try_range_within(principal, range, budget_of(permit))?;
@@ -106,8 +106,8 @@ impl Shared {
 
     pub(crate) fn watch(&self) -> Result<WatchStream, NodeError> {
         self.check_serving()?;
-        if !self.barrier.has_recovered(Recovered::Everything) {
-            return Err(self.barrier.not_recovered());
+        if !self.reads.barrier.has_recovered(Recovered::Everything) {
+            return Err(self.reads.barrier.not_recovered());
         }
         WatchStream::open(&self.hub, self.history_source())
     }
@@ -115,7 +115,7 @@ impl Shared {
     pub(crate) fn history_source(&self) -> HistorySource {
         HistorySource {
             store: self.store().clone(),
-            readers: self.readers.clone(),
+            readers: self.reads.pool.clone(),
             shutdown: self.shutdown.clone(),
         }
     }
@@ -152,7 +152,7 @@ impl Shared {
         read: impl FnOnce(&Store) -> Result<T, StoreFault> + Send + 'static,
     ) -> Result<T, NodeError> {
         let store = self.store().clone();
-        let reading = self.readers.run(move || read(&store));
+        let reading = self.reads.pool.run(move || read(&store));
         self.await_read(deadline, reading).await
     }
 
@@ -163,7 +163,7 @@ impl Shared {
         read: impl FnOnce(&Store) -> Result<T, StoreFault> + Send + 'static,
     ) -> Result<T, NodeError> {
         let store = self.store().clone();
-        let reading = self.readers.run_long(move || read(&store));
+        let reading = self.reads.pool.run_long(move || read(&store));
         self.await_read(deadline, reading).await
     }
 

@@ -21,7 +21,7 @@ impl Shared {
 
     /// Returns the status that this node reports to its peers.
     pub(crate) fn member_report(&self) -> MemberReport {
-        let state = self.consensus.election.reported_state(&self.monitor);
+        let state = self.consensus.election.reported_state(&self.peers.monitor);
         let positions = self.consensus.replica.positions();
         let store = self.store().stats();
         MemberReport {

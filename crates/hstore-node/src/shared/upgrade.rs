@@ -91,7 +91,7 @@ impl Shared {
         let mut maybe_applied = false;
         let error = loop {
             // A stale cluster version would promise a rollback that is no longer possible.
-            if let Err(error) = self.barrier.caught_up(deadline).await {
+            if let Err(error) = self.reads.barrier.caught_up(deadline).await {
                 break error;
             }
             let attempt = timeout_at(deadline, self.try_upgrade(op, deadline)).await;
@@ -126,7 +126,12 @@ impl Shared {
             UpgradeOp::Status => kind::UPGRADE_STATUS,
             UpgradeOp::Finish => kind::FINISH_UPGRADE,
         };
-        match self.rpc.call(leader, kind, Bytes::new(), deadline).await {
+        match self
+            .peers
+            .rpc
+            .call(leader, kind, Bytes::new(), deadline)
+            .await
+        {
             Ok(body) => decode(&body).ok_or(OpError::Unknown),
             Err(CallError::Rejected(rejection)) => Err(OpError::from_rejection(rejection)),
             Err(CallError::Unreachable(_)) => Err(OpError::Retry),
@@ -136,7 +141,8 @@ impl Shared {
 
     pub(crate) async fn respond_to_upgrade(&self, op: UpgradeOp) -> Result<Bytes, Rejection> {
         // The sender may have applied an entry before this node.
-        self.barrier
+        self.reads
+            .barrier
             .caught_up(Instant::now() + self.consensus.timing().read_round)
             .await?;
         let status = self.execute_upgrade(op).await;
@@ -200,9 +206,9 @@ impl Shared {
         if member == self.identity.node {
             return Some(ClusterVersion::SUPPORTED.0);
         }
-        match self.prober.probe(member).await {
+        match self.peers.prober.probe(member).await {
             Ok(report) => Some(report.version),
-            Err(_) if self.directory.check_release(member).is_err() => Some(0),
+            Err(_) if self.peers.rpc.directory().check_release(member).is_err() => Some(0),
             Err(_) => None,
         }
     }

@@ -71,6 +71,7 @@ impl Shared {
         let proposed = loop {
             let kept = loads_records.then(|| bytes.clone());
             let proposed = match self
+                .writes
                 .queue
                 .propose_for_client(bytes, share, idempotent, deadline)
             {
@@ -150,7 +151,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         // Without a quorum, report that instead of asking for an upgrade.
-        self.barrier.caught_up(deadline).await?;
+        self.reads.barrier.caught_up(deadline).await?;
         let mut applied = self.consensus.apply.applied();
         let raised = async { while !is_done() && applied.changed().await.is_ok() {} };
         let _elapsed = timeout_at(deadline.min(Instant::now() + VERSION_WAIT), raised).await;
