@@ -303,6 +303,7 @@ impl Machine {
             result = result.map(|_reply| Reply::TooLarge);
         }
         self.entry_work.response_bytes += writer.loaded_bytes();
+        // All records of the command share the next revision, and a command without any takes none.
         if writer.has_written() || Bug::EmptyWriteTakesRevision.is_enabled() {
             self.revision = writer.revision();
         }

@@ -90,6 +90,8 @@ impl NodeIds {
     }
 
     fn next_id(&mut self, index: LogIndex) -> NodeId {
+        // `last` is replicated and never decreases. A node with a former member's ID could vote a
+        // second time in a term, or be counted for entries that it does not have.
         self.last = NodeId(index.0.max(self.last.0.saturating_add(1)));
         self.last
     }

@@ -398,6 +398,7 @@ impl Directory {
         // that is in either one has not been removed.
         let latest = state.members.get(&hello.from);
         if let Some(member) = latest.or_else(|| state.applied.members.get(&hello.from)) {
+            // Another directory has neither the votes nor the entries that this ID has acknowledged.
             let same = member.incarnation == hello.incarnation;
             if !same && !Bug::IncarnationNotChecked.is_enabled() {
                 return Err(AcceptError::OtherIncarnation(hello.from));

@@ -29,7 +29,8 @@ impl Queued {
         } = self;
         let result = match timeout_at(deadline, rx).await {
             Ok(Ok(result)) => result,
-            // The proposer stopped, or the deadline passed.
+            // The proposer stopped, or the deadline passed. `abandon` succeeds only before the
+            // proposal is sent, and then prevents that. Only so can a write be reported as failed.
             Ok(Err(_closed)) if state.abandon() => return Err(NodeError::ShuttingDown),
             Err(_elapsed) if state.abandon() => Err(Failure::NoQuorum),
             Ok(Err(_)) | Err(_) => Err(Failure::Unknown),
@@ -45,6 +46,7 @@ impl Queued {
 impl PendingProposal {
     /// Delivers the result to the waiter, if it is still waiting, and releases the queue capacity.
     pub(super) fn complete(self, mut result: ProposalResult) {
+        // Such a refusal describes only the last attempt. An earlier one may have been applied.
         if self.in_doubt && result.as_ref().is_ok_and(is_inconclusive) {
             result = Err(Failure::Unknown);
         }
@@ -61,6 +63,8 @@ impl PendingProposal {
     /// it, and otherwise fails it with an unknown outcome.
     pub(super) fn retry_or_fail(mut self) -> Option<PendingProposal> {
         let idempotent = self.idempotent || Bug::ProposedAgainWithoutRequestId.is_enabled();
+        // If both attempts commit, the state machine recognizes the second by its request ID or
+        // idempotency key. A forwarded proposal is retried by the node of its client.
         if idempotent && !self.is_from_peer() {
             self.in_doubt = true;
             return Some(self);

@@ -155,6 +155,8 @@ impl Reconfiguration {
         let added = voters.iter().filter(|it| !from.is_voter(**it));
         assert!(added.count() <= 1, "learners are promoted one at a time");
         let finish = ChangeMembers::ReplaceAllVoters(voters.iter().map(|voter| voter.0).collect());
+        // While the joint configuration is in force, a decision needs a majority of both sets. The
+        // old and the new voters can therefore never elect a leader each.
         let mut joint = from.clone();
         joint.voters.push(voters);
         let config = raft_membership(&joint).ok_or(ChangeError::Busy)?;

@@ -48,6 +48,8 @@ impl ReadBarrier {
         if !is_recovered && self.consensus.replica.is_fenced() {
             return Err(self.not_recovered());
         }
+        // A serializable read may be stale, but not older than what this node served before a crash.
+        // It therefore waits for one read index too, which a linearizable read obtains anyway.
         match consistency {
             Consistency::Serializable => self.recovered(deadline).await,
             Consistency::Linearizable => match self.wait_read_index(deadline).await {

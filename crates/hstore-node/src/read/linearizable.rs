@@ -234,6 +234,8 @@ impl ReadRounds {
         if group.is_empty() {
             return;
         }
+        // The index is fetched after all these reads began, so it covers every write that was
+        // acknowledged before any of them. A read that arrives later could miss a newer write.
         let source = Arc::clone(&self.source);
         self.overlap.on_start(source.consensus.replica.round_trip());
         self.in_flight.push(Box::pin(async move {

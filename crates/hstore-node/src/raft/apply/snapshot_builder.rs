@@ -34,6 +34,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let (path, header) = store.checkpoint().map_err(failed)?;
             let snapshot = file_snapshot(path.clone(), &header)?;
             log.repeat_state();
+            // The file is durable now. Only from here on may the log be purged up to it.
             files.set_newest(path, header);
             Ok(snapshot)
         };

@@ -16,7 +16,7 @@ use futures::{Stream, TryStreamExt};
 use hstore_core::auth::Auth;
 use hstore_core::codec::BatchSummary;
 use hstore_core::error::ErrorCode;
-use hstore_core::id::{LogId, NodeId, Term};
+use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::Membership;
 use hstore_core::outcome::Outcome;
 use hstore_core::settings::Settings;
@@ -135,6 +135,12 @@ impl StateMachine {
                 // This replica is given up, but openraft must keep tracking the leader.
                 continue;
             }
+            // Equal states follow from equal entries only if each is applied once, and in order.
+            // The log has no gaps, and `apply_from_log` supplies those that openraft leaves out.
+            assert!(
+                last.is_none_or(|last: LogIndex| last.0 + 1 == id.index.0),
+                "entries are applied in the order of the log"
+            );
             let is_own = id.leader == self.node && id.term > self.start_term;
             own &= is_own || !matches!(entry.payload, EntryPayload::Normal(_));
             self.timeline.committed(id.index);
@@ -159,6 +165,8 @@ impl StateMachine {
                 false
             });
         }
+        // A read that begins after a response waits for an index that covers the write. Publishing
+        // that index first means that the read is never released against an older store.
         let current = self.applied.borrow().membership.log_id;
         let (applied, membership) = self.store.applied_since(current);
         self.publish(applied, membership, own);
@@ -203,6 +211,7 @@ impl StateMachine {
             ApplyItem::Batch(bytes) => BatchSummary::from_encoded(bytes.clone()),
             ApplyItem::Blank | ApplyItem::Membership(_) => BatchSummary::default(),
         };
+        // Other members execute this command, so refusing or skipping it would diverge from them.
         if summary.needs_newer_version {
             return Err(self.outdated(id));
         }
@@ -228,6 +237,7 @@ impl StateMachine {
         if summary.changes_auth && applied.is_ok() {
             self.auth.send_replace(self.store.auth());
         }
+        // A fault is local to this disk. As an outcome, it would differ between the members.
         applied.map_err(|fault| self.shutdown.store_failed(&self.store, &fault))
     }
 

@@ -177,6 +177,8 @@ impl Election {
 
     /// Handles a vote or pre-vote request, depending on `kind`.
     pub(crate) async fn handle_vote(&self, kind: u32, body: &Bytes) -> Result<Bytes, Rejection> {
+        // A node that has lost its vote could grant a second one in that term, and one that has
+        // lost entries could elect a candidate that lacks a committed one.
         if self.replica.is_fenced() {
             return Err(fenced());
         }

@@ -158,7 +158,8 @@ impl Election {
     pub(super) fn record_resignation(&self, vote: Vote) {
         if vote == self.replica.vote() {
             let mut contact = self.contact.lock();
-            (contact.last_seen, contact.resigned) = (None, Some(vote));
+            contact.last_seen = None;
+            contact.resigned = Some(vote);
             self.resignations.notify_one();
         }
     }

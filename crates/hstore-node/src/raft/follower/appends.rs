@@ -40,7 +40,8 @@ impl Follower {
         self.check_leader_log(&request);
         if self.replica.is_fenced() {
             // Take only the leader's identity from it.
-            (request.prev_log_id, request.leader_commit) = (None, None);
+            request.prev_log_id = None;
+            request.leader_commit = None;
         }
         let prev = request.prev_log_id;
         self.log.sync_deferred();
@@ -114,6 +115,7 @@ impl Follower {
                 Some((_, false, _)) | None => this.log.sync_deferred(),
             }
             let (request, is_notice, lineage) = append?;
+            // Both checks precede openraft, which would truncate whatever conflicts.
             this.check_leader_lineage(request.vote, &lineage);
             this.check_leader_log(&request);
             let admission = &this.log.disk.admission;
@@ -144,6 +146,7 @@ impl Follower {
             if is_notice && !failed {
                 continue;
             }
+            // openraft yields a result once its entries are synced, so this acknowledges durability.
             if let Ok(matching) = result {
                 synced.send_if_modified(|it| {
                     let previous = std::mem::replace(&mut it.follower, matching);

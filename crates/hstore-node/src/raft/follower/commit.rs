@@ -50,6 +50,8 @@ impl Follower {
                 follower = leader.map(|(_vote, id)| id);
             }
             if let Some(((vote, announced), acknowledged)) = leader.zip(follower) {
+                // Both IDs are from the log of this connection's leader, so each of the two nodes
+                // has synced everything up to the lower one.
                 let id = announced.min(acknowledged);
                 if checked.replace(id) != Some(id) {
                     Box::pin(self.commit(vote, id)).await;

@@ -477,6 +477,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        // At most one leader per term is elected because each voter grants one vote in it. openraft
+        // sends its response when this returns, so the vote must survive a crash by then.
         let saved = self.vote.lock().map(|it| it.leader_id);
         self.check(saved <= Some(vote.leader_id), "the vote would go back")?;
         if Bug::VoteNotPersisted.is_enabled() {
@@ -515,6 +517,8 @@ impl RaftLogStorage<TypeConfig> for Log {
                 payload: codec::encode_payload(&entry.payload),
             })
             .collect();
+        // A follower matches its log with the leader's by one ID. That proves the earlier entries
+        // equal only if IDs increase and none is missing (Raft thesis, section 3.5).
         let ids = self
             .bounds()
             .1
@@ -561,8 +565,12 @@ impl RaftLogStorage<TypeConfig> for Log {
         if current.map(|id| id.index) <= last.map(|id| id.index) {
             return Ok(());
         }
+        // A leader has every committed entry, so only uncommitted ones can conflict with its log.
+        // `follower::leader_log` fences this node before a leader that has lost one gets here.
         let keeps_applied = self.applied_index() <= last.map(|id| id.index);
         self.check(keeps_applied, "an applied entry would be truncated")?;
+        // The truncation is durable before the replacements are queued. After a crash, the log
+        // therefore never has old entries behind new ones.
         self.writer.truncate_after(last).await?;
         let mut extent = self.extent.lock();
         extent.last = last.max(extent.purged);
@@ -571,6 +579,8 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn purge(&mut self, log_id: RaftLogId) -> io::Result<()> {
         let upto = core_log_id(&log_id);
+        // The store is not durable, so after a crash the state is the snapshot and the log after
+        // it. `SnapshotFiles` names a snapshot only once its file and directory are synced.
         let covered = self.machine.as_ref().and_then(|it| it.1.last_log_id());
         let is_covered = covered.is_some_and(|id| id.index >= upto.index);
         self.check(is_covered, "the log would be purged beyond the snapshot")?;

@@ -114,6 +114,7 @@ impl LogWriter {
         }
         let mut queue = self.queue.lock();
         queue.unwritten.extend(entries.iter().cloned());
+        // The vote precedes the entries, so that no entry is durable under an older vote.
         if std::mem::take(&mut queue.is_vote_deferred)
             && let Some(vote) = queue.vote.clone()
         {
@@ -155,7 +156,8 @@ impl LogWriter {
         {
             let mut queue = self.queue.lock();
             queue.vote = Some(vote.clone());
-            (queue.is_vote_deferred, queue.is_saving_vote) = (false, true);
+            queue.is_vote_deferred = false;
+            queue.is_saving_vote = true;
         }
         let saved = self.submit_and_wait(|done| Change::Vote(vote, done)).await;
         self.queue.lock().is_saving_vote = false;
@@ -165,7 +167,8 @@ impl LogWriter {
     /// Saves a vote with the next append, and so without a sync of its own.
     pub(super) fn defer_vote(&self, vote: Bytes) {
         let mut queue = self.queue.lock();
-        (queue.vote, queue.is_vote_deferred) = (Some(vote), true);
+        queue.vote = Some(vote);
+        queue.is_vote_deferred = true;
     }
 
     pub(in crate::raft) fn is_saving_vote(&self) -> bool {
@@ -339,6 +342,8 @@ impl LogWriter {
                 result = written.map_err(|error| self.fail(&error));
             }
         }
+        // A failed sync is never retried: the kernel may have dropped the pages, and would then
+        // report success for data that is not on the disk.
         if let (Ok(()), Some(wal), false) = (&result, wal.as_mut(), unsynced) {
             result = wal.sync_and_seal().map_err(|error| self.fail(&error));
             let stats = wal.stats();
@@ -354,6 +359,8 @@ impl LogWriter {
             }
         }
         drop(wal);
+        // openraft counts this node toward a quorum, and responds to a leader or a candidate, only
+        // after these completions. An acknowledged write is therefore synced on a majority.
         for change in changes {
             // The change takes effect even if its caller has stopped waiting.
             match change {
@@ -382,7 +389,15 @@ impl LogWriter {
             Change::Barrier(_) => Ok(()),
             Change::RepeatState => wal.repeat_state(),
             Change::Vote(vote, _) => wal.save_vote(vote.clone()),
-            Change::Truncate(last, _) => wal.truncate_after(*last),
+            Change::Truncate(last, _) => {
+                // openraft waits for a truncation, so no later append is queued, and the earlier
+                // ones have just been written. Readers would otherwise still find removed entries.
+                assert!(
+                    self.queue.lock().unwritten.is_empty(),
+                    "no entry is queued behind a truncation"
+                );
+                wal.truncate_after(*last)
+            }
             Change::Purge(upto) => {
                 if let Some(obsolete) = wal.purge_deferred(*upto)? {
                     let this = self.clone();

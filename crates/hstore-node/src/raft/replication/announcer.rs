@@ -115,7 +115,8 @@ impl Announcer {
     }
 
     pub(super) fn on_response(&mut self, commits_early: bool, is_watched: bool) {
-        (self.commits_early, self.is_watched) = (commits_early, is_watched);
+        self.commits_early = commits_early;
+        self.is_watched = is_watched;
         self.update();
     }
 
@@ -161,6 +162,8 @@ impl Announcer {
             self.awaited = id.zip(Some(Instant::now()));
         }
         let id = id?;
+        // The follower may commit the entry, and respond to a client, as soon as it is announced.
+        // Recording it first makes every later read index cover it.
         let mut highest = self.shared.highest.lock();
         let recorded = highest.entry(self.follower).or_insert(id);
         *recorded = id.max(*recorded);

@@ -85,6 +85,8 @@ impl Replication {
         let mut payload =
             codec::encode_batch(self.apply.clock.stamp(), self.wall_time(), proposals);
         payload.on_append = on_append;
+        // From here on, the entry may reach a log, from which any later leader can commit it. A
+        // failure is therefore unknown, unless openraft states that it appended nothing.
         let (responder, rx) = openraft::impls::OneshotResponder::new_pair();
         let write = self.replica.raft.write(payload).responder(responder);
         if write.with_leader(leader).await.is_err() {

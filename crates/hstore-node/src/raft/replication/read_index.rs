@@ -82,6 +82,8 @@ impl Replication {
         let state = pin!(self.replica.raft.with_raft_state(|state| {
             let leader = *state.vote_ref().leader_id();
             let is_leader = state.server_state == ServerState::Leader;
+            // A new leader has all committed entries, but learns which those are only by committing
+            // one of its own (Raft thesis, section 6.4). Until then, it has no index.
             let committed = state
                 .cluster_committed()
                 .filter(|id| is_leader && id.leader_id == leader);
@@ -121,7 +123,7 @@ impl Replication {
     }
 
     /// Returns a read index that a round of heartbeats has confirmed. It waits for the heartbeats in
-    /// flight, but works with every release and from the start of a term.
+    /// flight, but works from the start of a term.
     pub(crate) async fn read_index_by_heartbeats(&self) -> Option<ReadIndex> {
         let (read, _applied) = self
             .replica
@@ -130,10 +132,6 @@ impl Replication {
             .await
             .ok()?;
         let leader = *read.committed_leader_id();
-        assert_eq!(
-            leader.node_id, self.replica.node.0,
-            "a read index is in this leader's term"
-        );
         Some(
             self.cover_announced(RaftLogId::new(leader, read.index()))
                 .await,
@@ -148,6 +146,10 @@ impl Replication {
     /// Returns a read index, given an entry of this leader's term that covers all that it had
     /// committed when the read began.
     async fn cover_announced(&self, committed: RaftLogId) -> ReadIndex {
+        assert_eq!(
+            committed.leader_id.node_id, self.replica.node.0,
+            "a read index is in this leader's term"
+        );
         let mut index = committed.index;
         // A follower may have committed an announced entry, and acknowledged it to a client.
         if let Some(announced) = self.announcements.highest()
