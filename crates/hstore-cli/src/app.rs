@@ -354,7 +354,8 @@ mod tests {
     #[test]
     fn line_options_override_shell_options() {
         let mut shell = App::default();
-        (shell.global.output, shell.global.base64) = (Some(Format::Json), true);
+        shell.global.output = Some(Format::Json);
+        shell.global.base64 = true;
         let mut line = Global::default();
         assert_eq!(shell.with_overrides(&line).format(), Format::Json);
         line.output = Some(Format::Raw);

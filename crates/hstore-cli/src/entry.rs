@@ -60,7 +60,8 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
 /// Runs the shell against `hosts` with default options.
 pub(crate) async fn shell(hosts: Vec<String>) -> Exit {
     let mut app = App::default();
-    (app.global.host, app.global.is_embedded) = (hosts, true);
+    app.global.host = hosts;
+    app.global.is_embedded = true;
     repl::run(&app, false).await
 }
 

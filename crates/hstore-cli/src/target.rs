@@ -80,7 +80,8 @@ pub(crate) fn resolve_among(
     let is_unrelated = !hosts.iter().any(|host| listed.contains(host))
         && (is_plaintext || is_local_cluster || hosts.iter().any(is_local));
     if named.is_none() && is_unrelated {
-        (name, context) = (LOCAL.to_owned(), Settings::default());
+        name = LOCAL.to_owned();
+        context = Settings::default();
     }
     let requires_tls = name != LOCAL && listed.iter().any(|host| host.uses_tls() == Some(true));
     let selected = named_node.or(local.first().filter(|_| global.cluster.is_some()));

@@ -211,7 +211,8 @@ impl<'a> Lexer<'a> {
         let start = self.offset();
         let mut bytes = Vec::from(literal);
         let mut error = None;
-        (self.rest, self.open) = (rest, None);
+        self.rest = rest;
+        self.open = None;
         while let Some(ch) = self.rest.chars().next() {
             if self.open.is_none() && ch.is_whitespace() {
                 break;

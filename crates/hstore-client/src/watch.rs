@@ -212,7 +212,8 @@ impl Watch {
                     None => continue,
                 },
                 Ok(Some(response)) if response.compact_revision > 0 => {
-                    (self.stream, self.failures) = (None, 0);
+                    self.stream = None;
+                    self.failures = 0;
                     let compacted = Revision(response.compact_revision);
                     return Err(Error::Compacted { compacted });
                 }

@@ -55,7 +55,8 @@ impl StampClock {
             self.now_ms = time_ms;
         }
         if self.since_ms == 0 {
-            (self.since_ms, self.since_revision) = (self.now_ms, revision.0);
+            self.since_ms = self.now_ms;
+            self.since_revision = revision.0;
         }
     }
 }

@@ -265,7 +265,8 @@ async fn probe_node(
                 identity.name
             )));
         }
-        (node.foreign_seeds, node.takeover) = (identity.foreign_seeds, takeover);
+        node.foreign_seeds = identity.foreign_seeds;
+        node.takeover = takeover;
     }
     node.status_error = status.as_ref().err().map(ToString::to_string);
     let (status, _) = status.map_err(|error| classify(&error))?;
@@ -291,13 +292,15 @@ async fn probe_node(
     let view = OptionFuture::from(needs_view.then(|| direct.describe()));
     let (view, trust, backup) = join3(view, direct.trust(), direct.backup_status()).await;
     node.backup = backup.ok().filter(|backup| !backup.target.is_empty());
-    (node.view, node.trust) = (view.and_then(Result::ok), trust.ok());
+    node.view = view.and_then(Result::ok);
+    node.trust = trust.ok();
     // Without a leader, the node cannot say whether authentication is enabled.
     let anonymous = OptionFuture::from((leader != 0).then(|| admits_anonymous(&direct, member)));
     let (scrub, security, anonymous) =
         join3(direct.scrub_status(), direct.security_status(), anonymous).await;
     node.admits_anonymous = anonymous.flatten();
-    (node.scrub, node.security) = (scrub.ok(), security.unwrap_or_default());
+    node.scrub = scrub.ok();
+    node.security = security.unwrap_or_default();
     if leader == node.id {
         let (settings, upgrade) = join(direct.settings(), direct.upgrade_status()).await;
         node.settings = settings.unwrap_or_default().settings;

@@ -232,7 +232,8 @@ impl Host {
         let mut config = config;
         config.segment_bytes = 1 << 18;
         if self.network.has_small_segments {
-            (config.block_bytes, config.data_segment_bytes) = (1448, 1 << 18);
+            config.block_bytes = 1448;
+            config.data_segment_bytes = 1 << 18;
         }
         config.snapshot_log_bytes_min = 1 << 16;
         config.log_keep_entries_max = 0;

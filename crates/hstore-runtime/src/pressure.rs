@@ -50,7 +50,8 @@ impl Pressure {
         if stalled.saturating_sub(self.stalled) > (now - self.sampled_at) / 2 {
             self.starved_until = now + HOLD;
         }
-        (self.stalled, self.sampled_at) = (stalled, now);
+        self.stalled = stalled;
+        self.sampled_at = now;
         now < self.starved_until
     }
 }

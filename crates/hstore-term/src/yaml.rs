@@ -62,7 +62,8 @@ impl Relaxer {
                     continue;
                 }
                 b'[' | b'{' if is_flow || !self.is_text => {
-                    (self.depth, self.is_text) = (self.depth + 1, false);
+                    self.depth = self.depth + 1;
+                    self.is_text = false;
                 }
                 b']' | b'}' if is_flow => (self.depth, self.is_text) = (self.depth - 1, false),
                 b',' if is_flow => self.is_text = false,

@@ -94,7 +94,8 @@ impl JwtKey {
             if verifying.is_some_and(|given| given != own) {
                 return Err(JwtKeyError::Mismatch);
             }
-            (verifying, signer) = (Some(own), Some(sign));
+            verifying = Some(own);
+            signer = Some(sign);
         }
         Ok(JwtKey {
             name: name.to_owned(),

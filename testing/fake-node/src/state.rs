@@ -175,7 +175,8 @@ impl State {
         let members = self.members.iter().cloned().map(|address| {
             let mut row = v1::MemberStatus::default();
             let member = row.member.get_or_insert_default();
-            (member.node_id, member.client_address) = (node_id(&address), address);
+            member.node_id = node_id(&address);
+            member.client_address = address;
             row
         });
         v1::ClusterDescription {

@@ -109,6 +109,7 @@ fn forge_checksums(mut segment: &mut [u8]) {
         }
         let checksum = crc32c::crc32c(&record[4..]).to_le_bytes();
         record[..4].copy_from_slice(&checksum);
-        (previous, segment) = (Some(checksum), rest);
+        previous = Some(checksum);
+        segment = rest;
     }
 }

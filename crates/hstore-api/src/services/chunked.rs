@@ -178,7 +178,8 @@ mod tests {
 
     fn range(message: RangeResponse) -> Result<Response<RangeResponse>, Status> {
         respond(message, |head, tail| {
-            (tail.more, tail.count) = (mem::take(&mut head.more), mem::take(&mut head.count));
+            tail.more = mem::take(&mut head.more);
+            tail.count = mem::take(&mut head.count);
             mem::take(&mut head.kvs)
         })
     }

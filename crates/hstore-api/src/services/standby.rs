@@ -169,14 +169,16 @@ impl Follower {
         let mut update = FollowClusterResponse::default();
         // A removal makes the follower erase its keys, so it must be final.
         if index_or_zero(membership.log_id) <= index_or_zero(status.committed) {
-            (update.membership, self.pause) = (encode_membership(membership), HEARTBEAT);
+            update.membership = encode_membership(membership);
+            self.pause = HEARTBEAT;
         } else {
             self.pause = POLL;
         }
         let listed = membership.members.get(&NodeId(self.member.node_id));
         let is_member = listed.is_some_and(|it| it.incarnation.0 == self.member.incarnation);
         if is_member && self.sent < Some(position(&auth)) {
-            (update.auth, self.sent) = (encode_auth(&auth), Some(position(&auth)));
+            update.auth = encode_auth(&auth);
+            self.sent = Some(position(&auth));
         }
         Some(update)
     }

@@ -61,7 +61,8 @@ impl Recorder {
             if !current.members.contains_key(&status.node) {
                 return;
             }
-            (self.since_ms, self.membership) = (Some(now_ms), current.clone());
+            self.since_ms = Some(now_ms);
+            self.membership = current.clone();
         }
         let former = self.membership.clone();
         for &node in former.members.keys() {

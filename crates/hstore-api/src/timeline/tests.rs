@@ -24,7 +24,9 @@ impl Observer {
         let mut observer = Observer::default();
         observer.status.node = NodeId(node);
         let state = &mut observer.status.leader_state;
-        (state.leader, state.term, state.quorum) = (Some(NodeId(1)), Term(1), true);
+        state.leader = Some(NodeId(1));
+        state.term = Term(1);
+        state.quorum = true;
         observer
     }
 

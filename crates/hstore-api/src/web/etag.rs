@@ -172,7 +172,8 @@ fn parse_tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Pr
             if !is_weak || name == header::IF_NONE_MATCH {
                 revisions.extend(parse_revision(tag));
             }
-            (rest, is_empty) = (after.trim_start_matches(SEPARATORS), false);
+            rest = after.trim_start_matches(SEPARATORS);
+            is_empty = false;
         }
     }
     if is_empty {

@@ -200,7 +200,8 @@ impl Auditor<'_> {
     pub(super) async fn diverged(self) -> ArchiveError {
         let error = ArchiveError::Diverged(self.sink.location().to_owned());
         self.report.update(|progress| {
-            (progress.is_diverged, progress.log_error) = (true, Some(error.to_string()));
+            progress.is_diverged = true;
+            progress.log_error = Some(error.to_string());
         });
         let marked = self.sink.put_divergence_marker().await;
         marked.err().unwrap_or(error)

@@ -129,11 +129,13 @@ impl<'a> LogArchiver<'a> {
                 },
             };
             self.sink.put(head.name(), head.encode()).await?;
-            (self.head, self.head_at) = (Some(head.encode()), Some(started_at));
+            self.head = Some(head.encode());
+            self.head_at = Some(started_at);
         }
         self.report.update(|progress| {
             if !progress.is_diverged {
-                (progress.complete_at, progress.log_error) = (Some(started_at), None);
+                progress.complete_at = Some(started_at);
+                progress.log_error = None;
             }
         });
         Ok(())

@@ -117,7 +117,8 @@ impl Report {
         status.is_restorable = progress.is_restorable;
         status.archived_index = progress.archived.0;
         status.last_object = (progress.last_object.map(|it| it.to_string())).unwrap_or_default();
-        (status.error, status.gap) = (error, progress.gap.clone());
+        status.error = error;
+        status.gap = progress.gap.clone();
         status.predecessors = progress.predecessors.iter().map(|it| it.0).collect();
         status.warnings.clear();
         self.node.set_archive_status(Some(status));

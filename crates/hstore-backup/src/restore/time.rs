@@ -208,7 +208,8 @@ fn merge(
         let mut previous = marks.last_key_value().map(|(_, it)| it.time_us);
         for mark in &mut entries {
             if let (None, Some(time_us)) = (mark.batch, previous) {
-                (mark.time_us, mark.is_exact) = (time_us, true);
+                mark.time_us = time_us;
+                mark.is_exact = true;
             }
             previous = Some(mark.time_us);
         }
@@ -220,7 +221,8 @@ fn merge(
             let next_batch = entries.iter().find(|it| it.batch.is_some());
             let time_us = next_batch.unwrap_or(&by_name).time_us;
             for mark in entries.iter_mut().take_while(|it| it.batch.is_none()) {
-                (mark.time_us, mark.is_exact) = (time_us, false);
+                mark.time_us = time_us;
+                mark.is_exact = false;
             }
             entries.push(Mark::of_name(LogIndex(name.first.0 - 1), time_us, false));
         }

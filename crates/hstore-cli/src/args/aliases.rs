@@ -124,7 +124,8 @@ impl Line {
                     .or_else(|| command.find_subcommand(name));
                 line.path
                     .push(inner.map_or(name, Command::get_name).to_owned());
-                (command, is_known) = (inner.unwrap_or(command), inner.is_some());
+                command = inner.unwrap_or(command);
+                is_known = inner.is_some();
             } else {
                 line.operands.push(word.clone());
             }

@@ -175,8 +175,10 @@ fn status_shows_cache_hit_rate() {
         ..NodeStatusResponse::default()
     };
     let store = node.store.get_or_insert_default();
-    (store.cache_bytes, store.cache_capacity_bytes) = (1024, 64 << 20);
-    (store.cache_hits, store.cache_misses) = (3, 1);
+    store.cache_bytes = 1024;
+    store.cache_capacity_bytes = 64 << 20;
+    store.cache_hits = 3;
+    store.cache_misses = 1;
     let output = render(&Data::Status {
         node: Box::new(node),
         address: "127.0.0.1:2379".to_owned(),

@@ -140,7 +140,8 @@ mod tests {
             (2, 0, "-F", "dev n2 no quorum > "),
         ] {
             let mut cluster = crate::fixtures::cluster(members);
-            (cluster.node_id, cluster.leader) = (node, leader);
+            cluster.node_id = node;
+            cluster.leader = leader;
             assert_eq!(prompt(Some(&cluster)).0, expected);
         }
         let mut cluster = crate::fixtures::cluster("L");

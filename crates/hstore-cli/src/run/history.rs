@@ -161,7 +161,8 @@ async fn of_prefix(
             render::note(context.view.format, &note);
             return Ok(Data::Nothing);
         }
-        (remaining, last) = (remaining - changes.len() as u64, first - 1);
+        remaining = remaining - changes.len() as u64;
+        last = first - 1;
     }
     if oldest > since.0.max(1) {
         let note = format!("the history before rev {oldest} has been compacted");

@@ -233,7 +233,8 @@ impl Reactor<'_> {
             )
             .await?;
         }
-        (self.next, self.has_gap) = (revision.next(), false);
+        self.next = revision.next();
+        self.has_gap = false;
         link.accept(revision);
         Ok(())
     }

@@ -107,7 +107,8 @@ impl Scrub {
         };
         let status = client.scrub_status().await;
         if status.is_ok() || self.responded_at.elapsed() >= SILENCE_MAX {
-            (self.status, self.responded_at) = (status, Instant::now());
+            self.status = status;
+            self.responded_at = Instant::now();
         }
     }
 }

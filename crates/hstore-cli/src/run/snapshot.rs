@@ -235,7 +235,8 @@ async fn save_for_etcd(
             hstore_term::output::eprint_line(format_args!("warning: {warning}"));
         }
     }
-    (report.bytes, report.etcd_warnings) = (bytes, Some(warnings));
+    report.bytes = bytes;
+    report.etcd_warnings = Some(warnings);
     Ok(report)
 }
 

@@ -66,7 +66,8 @@ impl Cli {
     fn store(&self, key: &'static str) {
         let mut state = self.node.state();
         let pair = state.stored.get_or_insert_default();
-        (pair.key, pair.value) = (key.into(), "v".into());
+        pair.key = key.into();
+        pair.value = "v".into();
     }
 
     /// Returns the comma-separated keys of each successful write.

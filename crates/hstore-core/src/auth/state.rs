@@ -329,7 +329,8 @@ impl Auth {
     fn disable(&mut self) {
         if self.enabled {
             self.enabled = false;
-            (self.key, self.rotated_key) = (None, None);
+            self.key = None;
+            self.rotated_key = None;
             self.bump_revision();
         }
     }

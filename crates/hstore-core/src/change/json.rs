@@ -323,7 +323,8 @@ impl Json {
     fn editable(&mut self, mut value: Value) -> Option<Value> {
         if value.is_container() && !value.is_edited {
             self.edited.push(self.children(value).to_vec());
-            (value.is_edited, value.start) = (true, self.edited.len() as u32 - 1);
+            value.is_edited = true;
+            value.start = self.edited.len() as u32 - 1;
         }
         value.is_edited.then_some(value)
     }

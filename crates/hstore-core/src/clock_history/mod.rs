@@ -139,7 +139,8 @@ impl ClockHistory {
 
     /// Like `clone_from`, without allocating.
     pub fn copy_from(&mut self, other: &ClockHistory) {
-        (self.agreed_ms, self.agreed_lease_ms) = (other.agreed_ms, other.agreed_lease_ms);
+        self.agreed_ms = other.agreed_ms;
+        self.agreed_lease_ms = other.agreed_lease_ms;
         self.periods.clone_from(&other.periods);
         match &other.inferred {
             Some(inferred) => self.inferred.get_or_insert_default().copy_from(inferred),
@@ -172,7 +173,8 @@ impl ClockHistory {
             self.push(period, end.compacted);
         }
         if !is_uncertain {
-            (self.agreed_ms, self.agreed_lease_ms) = (time.ms, lease.0);
+            self.agreed_ms = time.ms;
+            self.agreed_lease_ms = lease.0;
         }
         !is_continued
     }
@@ -224,6 +226,7 @@ impl ClockHistory {
         let second = self.periods.remove(index + 1);
         let first = &mut self.periods[index];
         first.jump_ms = first.step_ms().saturating_add(second.step_ms());
-        (first.cause, first.is_uncertain) = (Cause::Step.into(), true);
+        first.cause = Cause::Step.into();
+        first.is_uncertain = true;
     }
 }

@@ -99,7 +99,8 @@ impl ClockHistory {
         {
             let Candidates { first, last } =
                 inferred.select_recorded(query, positions, &mut time_of)?;
-            (found.first, found.last) = (found.first.min(first), found.last.max(last));
+            found.first = found.first.min(first);
+            found.last = found.last.max(last);
         }
         Ok(found)
     }

@@ -78,7 +78,8 @@ impl From<&SettingValue> for wire::SettingValue {
         let mut text = None;
         match value {
             SettingValue::AutoCompaction { age_ms, revisions } => {
-                (number, other) = (*age_ms, *revisions);
+                number = *age_ms;
+                other = *revisions;
             }
             SettingValue::CacheBytes(value) | SettingValue::HeartbeatMs(value) => {
                 number = Some(*value);

@@ -156,7 +156,8 @@ impl Leases {
         let logged_through = self.logged_through;
         self.by_id.take_over(Takeover { at, logged_through });
         self.sweep();
-        (self.leader, self.logged_through) = (leader, at);
+        self.leader = leader;
+        self.logged_through = at;
     }
 
     fn sweep(&mut self) {

@@ -88,7 +88,8 @@ impl LeaseTable {
 
     pub(super) fn take_over(&mut self, takeover: Takeover) {
         self.takeovers.push(takeover);
-        (self.epoch, self.sweep_from) = (self.epoch.wrapping_add(1), i64::MIN);
+        self.epoch = self.epoch.wrapping_add(1);
+        self.sweep_from = i64::MIN;
     }
 
     /// Stores the effect of the takeovers on the next few leases. Calls `on_change` with the ID, the

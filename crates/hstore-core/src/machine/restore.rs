@@ -139,7 +139,8 @@ impl Machine {
     /// Replaces the signing key of a restored state, which any reader of the backup knows.
     pub fn replace_token_key(&mut self, key: TokenKey) {
         let auth = Arc::make_mut(&mut self.auth);
-        (auth.key, auth.rotated_key) = (auth.key.and(Some(key)), None);
+        auth.key = auth.key.and(Some(key));
+        auth.rotated_key = None;
     }
 
     /// Sets the password of root in a restored state, and adds that user and its role if necessary.

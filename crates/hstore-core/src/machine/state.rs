@@ -60,7 +60,8 @@ impl StateCopy {
 
     /// Removes the CA's keys and the signing key, for a backup.
     pub fn remove_secrets(&mut self) {
-        (self.auth, self.rest.trust) = (Arc::new(self.auth.for_backup()), None);
+        self.auth = Arc::new(self.auth.for_backup());
+        self.rest.trust = None;
     }
 
     /// Encodes the state together with `chunks`.
@@ -251,7 +252,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Machine, DecodeError> {
     let nodes = nodes_from_wire(NodeId(state.last_node), state.nodes)?;
     let cluster_version = ClusterVersion(format.into());
     let mut leases = leases_from_wire(cluster_version, state.leases)?;
-    (leases.now, leases.least_memory) = (LeaseTime(state.lease_clock), state.least_memory);
+    leases.now = LeaseTime(state.lease_clock);
+    leases.least_memory = state.least_memory;
     leases.leader = state.lease_leader.map(LeaderId::from).unwrap_or_default();
     leases.logged_through = LeaseTime(state.renewals_logged_through);
     Ok(Machine {

@@ -79,7 +79,8 @@ impl Machine {
                 let Some(put) = only_put(command) else {
                     return Ok(Err(Refusal::Malformed));
                 };
-                (put.lease, put.ignore_lease) = (self.lease_for(view, &put.key), false);
+                put.lease = self.lease_for(view, &put.key);
+                put.ignore_lease = false;
                 put.lease
             }
         };

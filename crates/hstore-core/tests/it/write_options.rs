@@ -43,7 +43,8 @@ fn call(function: Function) -> Command {
 /// Writes `key` if it has this version, as a conditional REST write does.
 fn set_if(key: &str, version: i64) -> Command {
     Command::Txn(when([version_is(one(key), version)]).with(|txn| {
-        (txn.then, txn.otherwise) = (vec![put_op(key, "v")], vec![range_op(one(key))]);
+        txn.then = vec![put_op(key, "v")];
+        txn.otherwise = vec![range_op(one(key))];
     }))
 }
 

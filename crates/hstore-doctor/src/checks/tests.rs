@@ -28,7 +28,8 @@ fn healthy_node(id: u64) -> NodeFacts {
     status.leader = 1;
     status.process.get_or_insert_default().version = "0.1.0".to_owned();
     let stats = status.stats.get_or_insert_default();
-    (stats.open_files, stats.open_files_max) = (40, 65_536);
+    stats.open_files = 40;
+    stats.open_files_max = 65_536;
     node
 }
 
@@ -270,7 +271,9 @@ fn quota_applies_to_data_rather_than_file_size() {
     ] {
         check(expected, |facts| {
             let stats = facts.stats();
-            (stats.logical_bytes, stats.engine_bytes, stats.quota_bytes) = (used, files, 100);
+            stats.logical_bytes = used;
+            stats.engine_bytes = files;
+            stats.quota_bytes = 100;
         });
     }
 }
@@ -424,7 +427,8 @@ fn reports_unfinished_changes_to_tls() {
     ] {
         check(expected, |facts| {
             let trust = facts.nodes[1].trust.get_or_insert_default();
-            (trust.mode, trust.rotating) = (mode.into(), rotating);
+            trust.mode = mode.into();
+            trust.rotating = rotating;
         });
     }
 }

@@ -65,7 +65,8 @@ pub(super) fn summarize(
     let is_related = summary.applied_index == 0 || stored.members.keys().any(is_known);
     cluster.version = cluster.version.or(stored.version);
     if cluster.version >= Some((3, 6)) {
-        (cluster.members, cluster.removed) = (stored.members, stored.removed);
+        cluster.members = stored.members;
+        cluster.removed = stored.removed;
     }
     let (committed, pending) =
         unapplied.split_at((summary.commit_index - summary.applied_index) as usize);
@@ -129,7 +130,8 @@ impl Cluster {
                 .zip(parse("raftAttributes"))
                 .ok_or_else(invalid)?;
             let published = parse("attributes").unwrap_or_default();
-            (json.name, json.client_urls) = (published.name, published.client_urls);
+            json.name = published.name;
+            json.client_urls = published.client_urls;
             json.is_learner = raft.learners.contains(&id);
             cluster.insert(id, json);
         }

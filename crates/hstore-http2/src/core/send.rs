@@ -131,7 +131,8 @@ impl Core {
             if block.is_empty() {
                 break;
             }
-            (kind, flags) = (kind::CONTINUATION, 0);
+            kind = kind::CONTINUATION;
+            flags = 0;
         }
         if end_stream {
             self.on_half_close(stream);

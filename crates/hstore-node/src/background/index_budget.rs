@@ -193,7 +193,8 @@ impl Policy {
             && usage.has_history
             && self::level(usage.live_bytes, max) == Verdict::Clear;
         self.held_by = (is_over && will_shrink && compacted == revision).then_some(compacted);
-        (self.is_full, self.rounds) = (is_over && !will_shrink, 0);
+        self.is_full = is_over && !will_shrink;
+        self.rounds = 0;
         None
     }
 }

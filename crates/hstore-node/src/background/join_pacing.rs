@@ -173,7 +173,9 @@ impl Join {
             BURST + TRANSFER_BUDGET * transferred + REPLAY_BUDGET * (1.0 - self.unreplayed);
         let minimum = WRITE_RATE_MIN * (now - self.granted_at).as_secs_f64();
         let grant = (earned - self.granted).max(minimum);
-        (self.progress, self.granted, self.granted_at) = (progress, self.granted + grant, now);
+        self.progress = progress;
+        self.granted = self.granted + grant;
+        self.granted_at = now;
         (now < self.progressed_at + GRACE).then_some((grant * self.unit) as u64)
     }
 }
@@ -191,7 +193,8 @@ mod tests {
         let mut join = Join::new(64 * MIB, start);
         let mut progress = LearnerProgress::default();
         // An entry is one byte.
-        (progress.snapshot.len, progress.last) = (snapshot_mib * MIB, 1);
+        progress.snapshot.len = snapshot_mib * MIB;
+        progress.last = 1;
         let mut elapsed = Duration::ZERO;
         let mut sent = 0;
         while !join.is_over(&progress, start + elapsed)
@@ -229,10 +232,12 @@ mod tests {
         let start = Instant::now();
         let mut join = Join::new(64 * MIB, start);
         let mut progress = LearnerProgress::default();
-        (progress.snapshot.len, progress.snapshot.received) = (1000 * MIB, 500 * MIB);
+        progress.snapshot.len = 1000 * MIB;
+        progress.snapshot.received = 500 * MIB;
         assert_eq!(join.grant(progress, start), Some(64 * MIB));
         assert_eq!(join.grant(progress, start + GRACE), None);
-        (progress.snapshot.index, progress.snapshot.received) = (1, 0);
+        progress.snapshot.index = 1;
+        progress.snapshot.received = 0;
         assert_eq!(join.grant(progress, start + GRACE), Some(32 * MIB));
     }
 

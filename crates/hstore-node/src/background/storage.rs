@@ -93,7 +93,8 @@ impl StoreMaintenance {
             if let Ok(Err(fault)) = executor.run(move || store.flush()).await {
                 self.shutdown.store_failed(self.consensus.store(), &fault);
             }
-            (flushed, flushed_log_bytes) = (stats.applied, log_bytes);
+            flushed = stats.applied;
+            flushed_log_bytes = log_bytes;
             flushed_at = Instant::now();
         }
     }

@@ -190,7 +190,8 @@ impl Pipeline {
         self.fastest = self.fastest.min(latency);
         if submission.is_unloaded && !self.loaded_since.is_some_and(began_burst) {
             if now >= self.fastest_since + PROBE_INTERVAL_MIN {
-                (self.fastest, self.fastest_since) = (latency, now);
+                self.fastest = latency;
+                self.fastest_since = now;
             }
             self.mean_samples = MEAN_SAMPLES_MAX.min(self.mean_samples + 1);
             self.mean = (self.mean * (self.mean_samples - 1) + latency) / self.mean_samples;

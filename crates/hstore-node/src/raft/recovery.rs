@@ -166,11 +166,9 @@ impl<'a> Recovery<'a> {
         let loss = self.find_loss(&state)?;
         let (mut needed, mut component, mut cause) = self.needed_snapshot(&log, &state);
         if let Some(index) = loss {
-            (needed, component, cause) = (
-                needed.max(loss),
-                Component::Wal,
-                lost_tail(state.last, index),
-            );
+            needed = needed.max(loss);
+            component = Component::Wal;
+            cause = lost_tail(state.last, index);
         }
         let is_covered = |last: Option<LogId>| last.map(|id| id.index) >= needed;
         let condition = Condition {

@@ -272,7 +272,9 @@ impl ResponsePermit {
             overflow = Arc::clone(&self.pool.overflow).acquire_owned() => (None, overflow.ok()),
         };
         let mut held = self.reservation.lock();
-        (held.shared, held.overflow, held.is_kept) = (shared, overflow, true);
+        held.shared = shared;
+        held.overflow = overflow;
+        held.is_kept = true;
     }
 
     fn release_unused(&self) {
@@ -358,7 +360,8 @@ impl ResponseBudget for ResponsePermit {
         let mut held = self.reservation.lock();
         if !held.is_kept {
             held.shrink_to(&self.pool, 0);
-            (held.reserve, held.overflow) = (None, None);
+            held.reserve = None;
+            held.overflow = None;
         }
         drop(held);
         self.take_omitted();

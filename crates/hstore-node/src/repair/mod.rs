@@ -141,7 +141,8 @@ async fn run(context: Arc<Context>, mut has_restarted: bool) {
             let is_intact = remedy::scrub(&context, has_restarted).await;
             has_restarted &= !is_intact;
             retry = (!is_intact).then(|| back_off(retry));
-            (scrubbed_at, interval_max) = (Instant::now(), Duration::from_secs(u32::MAX.into()));
+            scrubbed_at = Instant::now();
+            interval_max = Duration::from_secs(u32::MAX.into());
         } else if retry.is_none() {
             // Reclamation deletes redundant data, which may be needed while damage remains.
             reclaimer.poll(&context).await;

@@ -97,7 +97,9 @@ async fn begin(context: &Context) {
     let mut progress = context.state.progress.lock();
     progress.is_requested = false;
     let status = &mut progress.status;
-    (status.is_running, status.verified_bytes, status.total_bytes) = (true, 0, total_bytes);
+    status.is_running = true;
+    status.verified_bytes = 0;
+    status.total_bytes = total_bytes;
 }
 
 async fn repair_segments(context: &Context) -> Result<&'static str, Obstacle> {

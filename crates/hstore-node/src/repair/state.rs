@@ -114,7 +114,8 @@ impl RepairState {
 
     pub(crate) fn request_scrub(&self) {
         let mut progress = self.progress.lock();
-        (progress.is_requested, progress.status.is_running) = (true, true);
+        progress.is_requested = true;
+        progress.status.is_running = true;
         self.wake.notify_one();
     }
 

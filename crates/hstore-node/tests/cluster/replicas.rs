@@ -15,7 +15,8 @@ use super::transfers::{DATA_BYTES, KEYS, flood, loaded, update};
 use super::{Host, deadline, join_with, until};
 
 fn as_replica(config: &mut NodeConfig) {
-    (config.is_replica, config.serves_as_learner) = (true, true);
+    config.is_replica = true;
+    config.serves_as_learner = true;
 }
 
 /// Returns three voters, of which the second leads, and a stopped replica that needs a snapshot.

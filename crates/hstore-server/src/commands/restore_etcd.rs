@@ -108,7 +108,8 @@ pub(super) fn progress_printer() -> impl FnMut(hstore_etcd_snapshot::Progress) {
     let mut done_bytes = 0;
     move |update| {
         if update.step != step {
-            (step, done_bytes) = (update.step, 0);
+            step = update.step;
+            done_bytes = 0;
             printer = Progress::new(step, update.total_bytes);
         }
         printer.add(update.done_bytes.saturating_sub(done_bytes));

@@ -266,7 +266,8 @@ mod tests {
             status_line(&state, "k7f2"),
             "no quorum in cluster k7f2, term 0, 0 voters"
         );
-        (state.role, state.quorum) = (Role::Leader, true);
+        state.role = Role::Leader;
+        state.quorum = true;
         assert_eq!(
             status_line(&state, "k7f2"),
             "leader of cluster k7f2, term 0, 0 voters"

@@ -66,7 +66,8 @@ impl Stamps {
         for (first, stamp) in &self.0 {
             encode_varint(first.0.abs_diff(revision.0), body);
             encode_varint(stamp.time_ms.wrapping_sub(time_ms), body);
-            (revision, time_ms) = (*first, stamp.time_ms);
+            revision = *first;
+            time_ms = stamp.time_ms;
             let next = users.len() as u64 + 1;
             let number = stamp
                 .user

@@ -71,7 +71,8 @@ impl IndexBuilder {
             && let Some((key, history)) = older.next()
         {
             self.finish_key();
-            (self.key, self.history) = (key, Some(history));
+            self.key = key;
+            self.history = Some(history);
         }
     }
 

@@ -218,8 +218,10 @@ impl Tree {
         match &mut self.node {
             Node::Leaf(leaf) => {
                 update(leaf);
-                (self.live_keys, self.changed) = (leaf.live_keys(), leaf.changed());
-                (self.written, self.footprint) = (leaf.written(), leaf.footprint());
+                self.live_keys = leaf.live_keys();
+                self.changed = leaf.changed();
+                self.written = leaf.written();
+                self.footprint = leaf.footprint();
             }
             Node::Branch(branch) => {
                 let index = branch.separators.rank(key);

@@ -127,7 +127,8 @@ impl StreamDecoder {
         let is_intact = format::header_checksum(&bytes, &fields) == checksum;
         let header = format::decode_header(&fields).filter(|_| is_intact);
         let header = header.ok_or_else(|| self.damaged("the header is damaged"))?;
-        (self.totals.bytes, self.totals.checksum) = (len as u64, crc32c(&bytes));
+        self.totals.bytes = len as u64;
+        self.totals.checksum = crc32c(&bytes);
         Ok(Some(header))
     }
 

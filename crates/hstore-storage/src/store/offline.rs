@@ -107,7 +107,8 @@ impl Store {
         {
             // The new log does not continue the old one.
             let mut shared = self.write();
-            (shared.applied, shared.flushed) = (None, None);
+            shared.applied = None;
+            shared.flushed = None;
         }
         self.apply(
             cluster.last,

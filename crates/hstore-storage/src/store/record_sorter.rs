@@ -105,7 +105,8 @@ impl RecordSorter {
             key.clone_into(&mut previous);
         });
         self.runs.push(0..merged.len());
-        (self.packed, self.repeated_bytes) = (merged, 0);
+        self.packed = merged;
+        self.repeated_bytes = 0;
     }
 
     /// Sorts by the first digit of the keys, then each group of equal digits by the next, and so on.

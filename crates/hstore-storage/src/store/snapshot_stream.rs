@@ -196,7 +196,8 @@ impl Pass {
         };
         let (blocks, records) = self.segment.get_or_insert_with(|| (segment.blocks(), 0));
         let Some(bytes) = blocks.next()? else {
-            (self.index, self.segment) = (self.index + 1, None);
+            self.index = self.index + 1;
+            self.segment = None;
             return Ok(Vec::from_iter(self.packer.finish().map(|it| it.bytes)));
         };
         let Some(filter) = &stream.filters[self.index] else {

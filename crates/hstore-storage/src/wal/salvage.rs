@@ -206,7 +206,8 @@ impl Salvage {
         match header.kind {
             RecordKind::Head => {
                 let head = SegmentHead::decode(payload)?;
-                (self.state.vote, self.knows_vote) = (head.vote, true);
+                self.state.vote = head.vote;
+                self.knows_vote = true;
                 self.state.purged = head.purged;
                 self.set_last(head.last);
             }
@@ -222,10 +223,12 @@ impl Salvage {
                     bytes: record_bytes(payload.len() as u32),
                 };
                 self.run.push(index.0, location)?;
-                (self.state.last, self.knows_last) = (header.id, true);
+                self.state.last = header.id;
+                self.knows_last = true;
             }
             RecordKind::Vote => {
-                (self.state.vote, self.knows_vote) = (Some(Bytes::copy_from_slice(payload)), true);
+                self.state.vote = Some(Bytes::copy_from_slice(payload));
+                self.knows_vote = true;
             }
             RecordKind::Truncate => self.set_last(header.id.or(self.state.purged)),
             RecordKind::Purge => {
@@ -245,7 +248,8 @@ impl Salvage {
         if self.knows_last && entry.is_some_and(|id| id.index == next_index(self.state.last)) {
             self.state.last = entry;
         } else {
-            (self.knows_vote, self.knows_last) = (false, false);
+            self.knows_vote = false;
+            self.knows_last = false;
         }
     }
 
@@ -254,7 +258,8 @@ impl Salvage {
     }
 
     fn set_last(&mut self, last: Option<LogId>) {
-        (self.state.last, self.knows_last) = (last, true);
+        self.state.last = last;
+        self.knows_last = true;
         self.truncate_from(next_index(last));
     }
 

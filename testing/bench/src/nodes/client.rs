@@ -94,7 +94,8 @@ impl Client {
         lease: i64,
     ) -> Client {
         let mut watch = etcd::watch(prefix_range(resource.prefix()), run.revision + 1);
-        (watch.prev_kv, watch.progress_notify) = (true, true);
+        watch.prev_kv = true;
+        watch.progress_notify = true;
         let request = etcd::create_watch(watch);
         let watch = (resource != Resource::Event)
             .then(|| connection.call(WATCH, &request.encode_to_vec(), false));

@@ -165,7 +165,8 @@ mod tests {
         let capabilities = HostCapabilities::probe(Some(&config.server));
         assert!(capabilities.unsupported_reason(Fault::Clock).is_some());
 
-        (config.server, config.nodes) = (std::env::current_exe().unwrap(), 0);
+        config.server = std::env::current_exe().unwrap();
+        config.nodes = 0;
         Fleet::prepare(&config, false).unwrap();
     }
 

@@ -279,7 +279,8 @@ mod tests {
     #[test]
     fn verdict_reports_permission_check_coverage() {
         let mut summary = Summary::default();
-        (summary.auth.judged, summary.auth.undecided) = (8, 1);
+        summary.auth.judged = 8;
+        summary.auth.undecided = 1;
         let text = summary.to_string();
         assert!(text.ends_with("verified for 8 of 9 requests"), "{text}");
     }

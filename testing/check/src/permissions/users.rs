@@ -236,7 +236,8 @@ impl Users {
     /// Resets revisions and sorts permissions so that equivalent states compare equal. As a side
     /// effect, stale identities become valid again.
     pub(super) fn normalize(&mut self) {
-        (self.enabled_since, self.revision) = (0, 0);
+        self.enabled_since = 0;
+        self.revision = 0;
         for account in self.accounts.values_mut() {
             account.valid_since = 0;
         }

@@ -108,7 +108,8 @@ fn search(
         if in_window >= limits.window_operations {
             findings.windows += 1;
             findings.undecided += u64::from(gave_up);
-            (in_window, gave_up) = (0, false);
+            in_window = 0;
+            gave_up = false;
             frontier.next_window();
         }
     }

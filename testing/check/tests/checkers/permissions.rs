@@ -142,7 +142,8 @@ fn request_concurrent_with_change_may_see_old_state() {
     let mut history = generate::bad_auth(3, 12, PlantedRight::DoneAfterRevoke);
     let Change { invoked, .. } = *history.changes.last().unwrap();
     let last = history.requests.last_mut().unwrap();
-    (last.invoked, last.returned) = (invoked, invoked);
+    last.invoked = invoked;
+    last.returned = invoked;
     assert!(check(&history).violations.is_empty());
 }
 

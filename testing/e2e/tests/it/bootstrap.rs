@@ -103,7 +103,8 @@ fn voter_that_was_killed_before_it_recorded_its_join_restores_the_quorum() {
     let disk = OsDisk::new();
     let data = world.data(joiner);
     let mut identity = Identity::read(&disk, &data).unwrap().unwrap();
-    (identity.stage, identity.member_since) = (Stage::Joining, None);
+    identity.stage = Stage::Joining;
+    identity.member_since = None;
     identity.write(&disk, &data).unwrap();
     let path = data.join("settings.toml");
     let peer = world.addresses(other).peer;

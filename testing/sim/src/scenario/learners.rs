@@ -32,7 +32,9 @@ fn plan(seed: u64) -> Plan {
     let mut plan = TEMPLATE.plan(seed);
     if seed.is_multiple_of(2) {
         // Locks are not in the history, so no other client may write or watch keys.
-        (plan.clients, plan.mix.tenants, plan.mix.watching.watchers) = (0, 0, 0);
+        plan.clients = 0;
+        plan.mix.tenants = 0;
+        plan.mix.watching.watchers = 0;
         plan.mix.lockers = 6;
         plan.writes_min = 3;
     } else {

@@ -32,7 +32,8 @@ fn plan(seed: u64) -> Plan {
     plan.mix.tenants = 2;
     for (nth, event) in (0..).zip(&mut plan.strikes) {
         event.at_ms = 2_000 + nth * INTERVAL_MS + event.at_ms % 100;
-        (event.lasts_ms, event.whom) = (INTERVAL_MS / 2, Target::Leader);
+        event.lasts_ms = INTERVAL_MS / 2;
+        event.whom = Target::Leader;
     }
     plan.storm = Duration::from_millis(INTERVAL_MS * plan.strikes.len() as u64);
     plan

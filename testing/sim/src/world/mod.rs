@@ -385,7 +385,8 @@ impl World {
     pub(crate) fn reload_identity(&self, index: usize) {
         let host = &mut self.state().hosts[index];
         if let Ok(Some(identity)) = Identity::read(&host.disk, &data_dir()) {
-            (host.id, host.incarnation) = (identity.node, identity.incarnation);
+            host.id = identity.node;
+            host.incarnation = identity.incarnation;
         }
     }
 

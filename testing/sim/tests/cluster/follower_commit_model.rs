@@ -330,7 +330,8 @@ impl State {
         } = self.nodes[node];
         let leader = &mut self.leaders[usize::from(previous)];
         if leader.node == node {
-            (leader.is_running, leader.committed) = (false, 0);
+            leader.is_running = false;
+            leader.committed = 0;
         }
         self.nodes[node] = Replica {
             term,

@@ -48,7 +48,8 @@ impl Buffers {
         context: &mut Context<'_>,
     ) -> io::Result<bool> {
         let Some(account) = self.account.as_ref().filter(|_| unread > 0) else {
-            (self.input, self.pause) = (None, None);
+            self.input = None;
+            self.pause = None;
             return Ok(true);
         };
         let charge = self

@@ -181,7 +181,8 @@ impl Members {
                 state.shared = connection.clone().filter(|_| !is_isolated);
             }
             if !is_isolated || self.all.iter().all(|other| other.state().shared.is_none()) {
-                (behind_since, is_left) = (None, false);
+                behind_since = None;
+                is_left = false;
             } else if behind_since.get_or_insert(started_at).elapsed() >= ISOLATION_TIME {
                 std::mem::take(&mut member.state().left).cancel();
                 if !std::mem::replace(&mut is_left, true) {

@@ -99,7 +99,8 @@ impl Forwarder {
     /// Sets etcd's users, and the counts of their requests that hstore will refuse.
     #[must_use]
     pub fn with_users(mut self, users: Arc<Auth>, refusals: FutureRefusals) -> Forwarder {
-        (self.users, self.refusals) = (Some(users), refusals);
+        self.users = Some(users);
+        self.refusals = refusals;
         self
     }
 

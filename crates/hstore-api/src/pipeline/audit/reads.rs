@@ -265,7 +265,8 @@ impl<'a> Remainder<'a> {
 
     fn add(&mut self, key: &'a Bytes) {
         self.count += 1;
-        (self.first, self.last) = (self.first.min(key), self.last.max(key));
+        self.first = self.first.min(key);
+        self.last = self.last.max(key);
     }
 
     fn to_json(&self) -> Value {

@@ -98,7 +98,8 @@ impl Throttle {
     pub(crate) fn record(&self, guess: Guess, is_valid: bool) {
         if is_valid {
             return self.update(guess.user, |user| {
-                (user.failures, user.is_trusted) = (0, true);
+                user.failures = 0;
+                user.is_trusted = true;
             });
         }
         self.update(guess.address, Entry::add_failure);

@@ -116,7 +116,8 @@ impl Tracker {
         self.previous = take(&mut self.current);
         self.current_ends += PERIOD;
         if now >= self.current_ends {
-            (self.previous, self.current_ends) = (Period::default(), now + PERIOD);
+            self.previous = Period::default();
+            self.current_ends = now + PERIOD;
         }
     }
 }

@@ -131,7 +131,8 @@ async fn hashed_password_is_honored_or_refused_and_never_sets_an_empty_one() {
     let encoded = base64::engine::general_purpose::STANDARD.encode(hash.as_str());
     let change = async |name: &str, hash: &str| {
         let request = AuthUserChangePasswordRequest::default().with(|request| {
-            (request.name, request.hashed_password) = (name.into(), hash.into());
+            request.name = name.into();
+            request.hashed_password = hash.into();
         });
         world
             .auth()

@@ -83,7 +83,8 @@ async fn small_requests_are_charged_for_the_keys_that_they_touch() {
                 .await);
             let mut watch = watch_request("watched/1");
             if let Some(RequestUnion::CreateRequest(create)) = &mut watch.request_union {
-                (create.start_revision, create.filters) = (1, vec![0]);
+                create.start_revision = 1;
+                create.filters = vec![0];
             }
             let mut watches = WatchClient::new(world.channel.clone());
             next_message(&mut ok(watches.watch(tokio_stream::iter([watch])).await)).await;

@@ -63,7 +63,9 @@ fn failover_state() -> TopState {
         let load = [0.2, 0.5, 0.9, 1.0, 0.6][second as usize % 5];
         cluster.members[0] = member(1, 1_800.0 * load);
         if second >= 40 {
-            (cluster.leader, cluster.term, cluster.node_id) = (2, 5, 2);
+            cluster.leader = 2;
+            cluster.term = 5;
+            cluster.node_id = 2;
             cluster.members[0] = fixtures::member(1, '-');
             cluster.members[0].problem = "status request timed out".to_owned();
             cluster.members[1].role = Role::Leader.into();

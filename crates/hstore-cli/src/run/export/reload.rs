@@ -47,7 +47,8 @@ impl<'a> Reload<'a> {
 
     /// Runs the command for new files.
     pub(super) async fn start(&mut self, revision: Revision) -> Result<(), Failure> {
-        (self.revision, self.delay) = (revision, DELAY_MIN);
+        self.revision = revision;
+        self.delay = DELAY_MIN;
         if self.args.command.is_empty() {
             return Ok(());
         }
@@ -95,7 +96,8 @@ impl<'a> Reload<'a> {
                 let delay = self.delay;
                 let note = format!("rev {revision}: {failure}; repeating it in {delay:?}");
                 render::note(self.context.view.format, &note);
-                (self.due, self.delay) = (Some(Instant::now() + delay), DELAY_MAX.min(2 * delay));
+                self.due = Some(Instant::now() + delay);
+                self.delay = DELAY_MAX.min(2 * delay);
             }
             Ok(()) => {}
         }

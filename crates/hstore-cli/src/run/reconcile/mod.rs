@@ -125,7 +125,8 @@ impl<'a> Link<'a> {
             Some(earlier) => found.relate(earlier, &client, self.read).await?,
             None => Relation::Same,
         };
-        (self.client, self.found) = (client.with_timeout(self.timeout), found);
+        self.client = client.with_timeout(self.timeout);
+        self.found = found;
         Ok(())
     }
 
@@ -182,7 +183,8 @@ impl<'a> Link<'a> {
             render::note(self.context.view.format, &note);
         }
         if self.accepted_at.is_none() {
-            (self.own_client, self.accepted_at) = (Some(self.client.clone()), Some(Instant::now()));
+            self.own_client = Some(self.client.clone());
+            self.accepted_at = Some(Instant::now());
         }
     }
 
@@ -256,7 +258,9 @@ pub(super) async fn run<P: Program>(program: &mut P, link: &mut Link<'_>) -> Res
         }
         let accepted_at = link.accepted_at.take();
         if accepted_at.is_some_and(|it| it.elapsed() >= STABLE_TIME) {
-            (delay, reported, link.timeout) = (Duration::ZERO, None, usual_timeout);
+            delay = Duration::ZERO;
+            reported = None;
+            link.timeout = usual_timeout;
         }
         // The loss of a stream is usual, as in a failover. If it has a cause, the next attempt fails too.
         let is_usual = accepted_at.is_some() && !matches!(failure, Failure::Io { .. });

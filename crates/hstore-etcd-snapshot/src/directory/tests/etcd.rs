@@ -188,7 +188,8 @@ fn describe(mut snapshot: EtcdSnapshot) -> Vec<String> {
         mut contents,
         ..
     } = snapshot;
-    (contents.len_bytes, contents.records) = (0, 0);
+    contents.len_bytes = 0;
+    contents.records = 0;
     lines.push(format!(
         "{contents:?} {leases:?} {} {:?} {:?}",
         accounts.revision, accounts.users, accounts.roles

@@ -111,7 +111,8 @@ impl LeaseClock {
     /// Stops or resumes the clock at its current reading.
     pub(crate) fn set_paused(&self, is_paused: bool) {
         let mut anchor = self.anchor.lock();
-        (anchor.time, anchor.at) = (self.read(*anchor), Instant::now());
+        anchor.time = self.read(*anchor);
+        anchor.at = Instant::now();
         anchor.is_paused = is_paused;
     }
 
@@ -136,7 +137,8 @@ impl LeaseClock {
             let now = Instant::now();
             let read = anchor.read();
             if !own || time > read {
-                (anchor.time, anchor.at) = (time, now);
+                anchor.time = time;
+                anchor.at = now;
                 if !own {
                     anchor.last_stamp = time;
                 }
@@ -147,7 +149,8 @@ impl LeaseClock {
                 // so that an election just over the threshold does not extend every lease by all of
                 // it.
                 let refunded = LeaseTime(read.0.saturating_sub(stopped.as_millis() as u64));
-                (anchor.time, anchor.at) = (refunded.max(time).max(anchor.last_stamp), now);
+                anchor.time = refunded.max(time).max(anchor.last_stamp);
+                anchor.at = now;
             }
             // A batch that is not applied yet may grant the first lease.
             let has_pending = own && time < anchor.last_stamp;

@@ -77,7 +77,8 @@ impl Tracker {
                 1 => [self.recent[1], self.current],
                 _ => [self.current, 0],
             };
-            (self.completed, self.current) = (activity.completed, 0);
+            self.completed = activity.completed;
+            self.current = 0;
         }
         self.current = match activity.pending {
             0 => 0,

@@ -240,7 +240,8 @@ impl Pacer {
         let is_full = self.unsynced.is_some_and(|it| it.count >= UNSYNCED_MAX);
         let is_urgent = (state.is_urgent || state.needs_sync) && deadline.is_some();
         if self.is_due || is_full || has_passed(sync_at) || is_urgent {
-            (self.is_due, self.unsynced) = (false, None);
+            self.is_due = false;
+            self.unsynced = None;
             self.hedges.clear();
             return Pace::Sync(self.take(self.held.entries.len()));
         }

@@ -154,7 +154,8 @@ impl EtcdData {
             .replay_with_checksums(rand::random(), segments, &mut log_etcd_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
-        (self.verified, self.checksums) = (Some((snapshot, machine)), Some(checksums));
+        self.verified = Some((snapshot, machine));
+        self.checksums = Some(checksums);
         if let Some(conversion) = &mut conversion {
             conversion.written_at = Some(Instant::now());
         }

@@ -286,8 +286,10 @@ impl Member {
     }
 
     fn reset_candidacy(&mut self) {
-        (self.record.id, self.record.vote) = (random_nonzero(), None);
-        (self.state.own.id, self.state.vote) = (self.record.id, None);
+        self.record.id = random_nonzero();
+        self.record.vote = None;
+        self.state.own.id = self.record.id;
+        self.state.vote = None;
     }
 
     /// Creates the first node of the cluster, unless a restore has.

@@ -34,7 +34,8 @@ pub(super) async fn apply_changes(
         let members = state.borrow().membership.members.clone();
         let details = server.registry_details(registry, &running);
         if running.name != name || registered.as_ref() != Some(&details) {
-            (running.name, registered) = (name, Some(details.clone()));
+            running.name = name;
+            registered = Some(details.clone());
             if let Err(error) = registry.publish(&running, details) {
                 tracing::debug!(%error, "failed to update the local registry");
             }

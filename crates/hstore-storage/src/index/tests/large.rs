@@ -202,7 +202,9 @@ fn count(index: &Index, keys: &KeyRange, at: Revision, step: usize) -> (u64, usi
     let mut next = None;
     while chunks == 0 || next.is_some() {
         let chunk = index.count(keys, next.as_ref(), at, step);
-        (count, chunks, next) = (count + chunk.count, chunks + 1, chunk.next);
+        count = count + chunk.count;
+        chunks = chunks + 1;
+        next = chunk.next;
     }
     (count, chunks)
 }

@@ -141,7 +141,8 @@ fn retained_values_outlast_rewrites_and_a_snapshot_and_then_free_their_files() {
             world.compact_all();
             if installs {
                 let mut other = World::with_manifests(256);
-                (other.log, other.outcomes) = (world.log.clone(), world.outcomes.clone());
+                other.log = world.log.clone();
+                other.outcomes = world.outcomes.clone();
                 other.replay(other.store());
                 other.store().request_full_reclaim();
                 other.maintain_all();

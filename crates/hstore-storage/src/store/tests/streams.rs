@@ -180,7 +180,8 @@ fn receiver_resumes_and_writes_one_copy() {
     }
     let snapshot = receiver.finish().unwrap();
     replica.store().install_received(snapshot).unwrap();
-    (leader.disk, leader.engines) = (replica.disk, replica.engines);
+    leader.disk = replica.disk;
+    leader.engines = replica.engines;
     leader.lose_power();
     leader.check();
 }

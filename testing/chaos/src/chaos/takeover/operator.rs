@@ -259,7 +259,8 @@ impl Operator<'_> {
             let mut program = hstore;
             if self.plan.fault == Some(Fault::Abort) {
                 if abort(&node, hstore).await? {
-                    (program, aborted) = (etcd, aborted + 1);
+                    program = etcd;
+                    aborted = aborted + 1;
                     self.events.push(Event::Aborted(stage));
                 } else {
                     self.events.push(Event::AbortRefused(stage));

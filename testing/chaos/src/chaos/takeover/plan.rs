@@ -166,7 +166,8 @@ fn steps(rng: &mut StdRng, members: usize, kills_at_fence: bool) -> Vec<Step> {
     while replaced < members {
         let may_lag = replaced + 2 == majority && members - replaced > majority;
         let action = if may_revert && (1..majority).contains(&replaced) && rng.random_bool(0.35) {
-            (may_revert, replaced) = (false, replaced - 1);
+            may_revert = false;
+            replaced = replaced - 1;
             Action::Revert(stop(rng))
         } else if may_lag && rng.random_bool(0.35) {
             replaced += 2;

@@ -98,7 +98,8 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
             sink.warn(line, &message);
         } else if !text.is_empty() {
             let entry = open.insert(Entry::default());
-            (entry.line, entry.indent) = (line, indent);
+            entry.line = line;
+            entry.indent = indent;
             entry.push(dialect, whole.trim_start())?;
         }
     }

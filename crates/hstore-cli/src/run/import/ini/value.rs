@@ -69,7 +69,8 @@ impl Dialect {
                     (Php, '"', _) => while chars.next_if(|(_, c)| c.is_whitespace()).is_some() {},
                     _ => {}
                 }
-                (quote, quoted_len) = (quote.xor(Some(c)), value.len());
+                quote = quote.xor(Some(c));
+                quoted_len = value.len();
             } else {
                 value.push(c);
             }

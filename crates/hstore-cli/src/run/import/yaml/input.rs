@@ -103,7 +103,8 @@ impl<'r, 'a, 'b> Input<'r, 'a, 'b> {
                 self.padded_lines.truncate(RECENT_LINES_MAX - 1);
                 self.padded_lines.push_front((self.lines.number, spaces));
             }
-            (self.text, self.offset) = (line + "\n", 0);
+            self.text = line + "\n";
+            self.offset = 0;
             if self.text.trim_start_matches(' ').starts_with('\t') && !self.text.trim().is_empty() {
                 self.tab_lines.truncate(RECENT_LINES_MAX - 1);
                 self.tab_lines.push_front(self.lines.number);

@@ -76,7 +76,8 @@ impl World {
     fn start(&mut self, this: usize) {
         let host = &mut self.hosts[this];
         host.seen.fill(None);
-        (host.runs_hstore, host.state.reaches_majority) = (true, false);
+        host.runs_hstore = true;
+        host.state.reaches_majority = false;
         host.state.etcd.compared.clear();
         host.state.etcd.verdicts.clear();
         if host.barrier == Barrier::Raised {
@@ -134,7 +135,8 @@ impl World {
             }
             Step::Vote(candidate) => own.vote = Some(candidate),
             Step::Withdraw => {
-                (own.vote, own.own.id) = (None, self.rng.random());
+                own.vote = None;
+                own.own.id = self.rng.random();
                 self.taken.insert("withdraw");
             }
             Step::Found => {
@@ -165,7 +167,8 @@ impl World {
                 let target = id(&members[0].state).unwrap();
                 if self.hosts.iter().any(|it| id(&it.state) == Some(target)) {
                     let own = &mut self.hosts[this].state;
-                    (own.source, own.cluster) = (source, cluster);
+                    own.source = source;
+                    own.cluster = cluster;
                     self.clusters[target].joined.insert(this);
                 }
             }
@@ -181,7 +184,8 @@ impl World {
         let Host { state, barrier, .. } = &mut self.hosts[this];
         let mut cluster = state.cluster.clone().unwrap();
         let founded = &mut self.clusters[cluster.id as usize];
-        (cluster.is_unused, cluster.voters) = (!founded.is_used, founded.joined.len());
+        cluster.is_unused = !founded.is_used;
+        cluster.voters = founded.joined.len();
         state.cluster = Some(cluster.clone());
         match dissolution::next_step(state, &cluster, peers, *barrier) {
             dissolution::Step::Stay => {}
@@ -206,7 +210,8 @@ impl World {
                     !founded.is_used && !founded.barriers.is_empty(),
                     "seed {seed}: lost writes"
                 );
-                (founded.is_dissolved, *barrier) = (true, Barrier::Absent);
+                founded.is_dissolved = true;
+                *barrier = Barrier::Absent;
                 *state = State {
                     dissolved: Some(cluster.id),
                     may_found: false,
@@ -251,7 +256,9 @@ impl World {
         };
         if state.etcd.is_fenced() && state.cluster.is_none() && record.supported_founder().is_none()
         {
-            (state.vote, state.etcd.last, *runs_hstore) = (None, None, false);
+            state.vote = None;
+            state.etcd.last = None;
+            *runs_hstore = false;
             self.taken.insert("abort");
         }
     }

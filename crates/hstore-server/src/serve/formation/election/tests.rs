@@ -50,7 +50,8 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         ),
         (
             |_, other, _| {
-                (other.etcd.revisions, other.etcd.etcd_revisions) = ((5, 5), [(2, 4)].into());
+                other.etcd.revisions = (5, 5);
+                other.etcd.etcd_revisions = [(2, 4)].into();
             },
             "Fence",
         ),
@@ -101,7 +102,8 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         let mut peers = Vec::new();
         other.etcd.compared = [0].into();
         other.etcd.verdicts = [(0, true)].into();
-        (other.reaches_majority, other.etcd.commit_index) = (true, 1);
+        other.reaches_majority = true;
+        other.etcd.commit_index = 1;
         own.etcd.later_entries = 1;
         change(&mut own, &mut other, &mut peers);
         peers.push(peer(other));
@@ -160,7 +162,8 @@ fn member_waits_beside_a_peer_that_does_not_match() {
     for (source, other_source, change, expected) in cases {
         let mut own = member(0, 3, source);
         let mut other = member(1, 3, other_source);
-        (own.token, own.etcd.commit_index) = (Some("a".into()), 5);
+        own.token = Some("a".into());
+        own.etcd.commit_index = 5;
         change(&mut other);
         let peers = [peer(other)];
         let step = next_step(&own, &peers);
