@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hstore_core::clock_history::Doubt;
-use hstore_doctor::clocks;
+use hstore_doctor::problem::{self, NodeProblem, ProblemCode};
 use hstore_node::Node;
 use hstore_term::clock;
 use hstore_tls::Security;
@@ -99,17 +99,18 @@ async fn log_problems(node: &Node, security: &Security) {
 }
 
 /// Returns the node's reports for `doctor`.
-pub(crate) async fn problems(node: &Node) -> Vec<String> {
+pub(crate) async fn problems(node: &Node) -> Vec<NodeProblem> {
     let time = node.cluster_time();
     let mut problems = Vec::new();
     if time.is_disputed {
-        problems.push(clocks::DISAGREEMENT.to_owned());
+        let detail = "no majority of the voters agrees on the time";
+        problems.push(problem::new(ProblemCode::ClockDisagreement, detail));
     }
-    problems.extend(clocks::offset_problem(time.own_ahead_us));
+    problems.extend(problem::clock_offset(time.own_ahead_us));
     let doubts = node.doubtful_revisions(Instant::now() + SEARCH_TIMEOUT);
     let doubts: Vec<Doubt> = doubts.await.unwrap_or_default();
     let newest = &doubts[doubts.len().saturating_sub(DOUBTS_MAX)..];
-    let describe = |it: &Doubt| clocks::doubt_problem(&it.positions, it.ahead_ms);
+    let describe = |it: &Doubt| problem::doubtful_times(&it.positions, it.ahead_ms);
     problems.extend(newest.iter().map(describe));
     problems
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use hstore_doctor::problem::{self, NodeProblem, ProblemCode};
 use hstore_runtime::telemetry::metrics::Counter;
 use hstore_runtime::telemetry::process::{open_files, open_files_max};
 use tokio::sync::Notify;
@@ -113,11 +114,15 @@ impl Share {
             .unwrap_or_else(PoisonError::into_inner);
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
-            tracing::warn!(total = self.hits.get(), "{}", self.describe());
+            tracing::warn!(
+                total = self.hits.get(),
+                "{}",
+                problem::sentence(&self.describe())
+            );
         }
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self) -> NodeProblem {
         let kind = self.kind;
         let max = self.max();
         let remedy = match kind {
@@ -127,7 +132,11 @@ impl Share {
             "client" => "raise the open file limit (LimitNOFILE)",
             _ => "find their source with `ss -tnp`",
         };
-        format!("connection limit: reached the maximum of {max} {kind} connections; {remedy}")
+        let detail = format!("reached the maximum of {max} {kind} connections");
+        NodeProblem {
+            remedy: remedy.to_owned(),
+            ..problem::new(ProblemCode::ConnectionLimit, detail)
+        }
     }
 }
 
@@ -158,7 +167,7 @@ pub fn budget_descriptors(connections_max: usize) -> impl Future<Output = ()> + 
             if !std::mem::replace(&mut was_short, problem.is_some())
                 && let Some(problem) = problem
             {
-                tracing::warn!("{problem}");
+                tracing::warn!("{}", problem::sentence(&problem));
             }
         }
     }
@@ -213,16 +222,20 @@ pub(crate) fn forwarding_clients_max() -> usize {
     REST.load(Relaxed) / 2
 }
 
-fn storage_problem() -> Option<String> {
+fn storage_problem() -> Option<NodeProblem> {
     let others = OTHERS.load(Relaxed);
     let limit = limit();
-    (others > limit / 2).then(|| format!(
-        "open file limit: storage and peers use {others} of {limit} descriptors; raise the limit \
-             (LimitNOFILE) before the data grows further"))
+    (others > limit / 2).then(|| {
+        let detail = format!("storage and peers use {others} of {limit} descriptors");
+        NodeProblem {
+            remedy: "raise the limit (LimitNOFILE) before the data grows further".to_owned(),
+            ..problem::new(ProblemCode::FileLimit, detail)
+        }
+    })
 }
 
-/// Describes the limits that were reached recently, as `TOPIC: CAUSE; REMEDY`, which `doctor` parses.
-pub(crate) fn problems() -> impl Iterator<Item = String> {
+/// Describes the limits that were reached recently.
+pub(crate) fn problems() -> impl Iterator<Item = NodeProblem> {
     let reached = SHARES.iter().filter(|share| {
         let warned_at = share
             .warned_at

@@ -11,6 +11,7 @@ use hstore_client::v1::{
     ProbeResponse, Role, Setting,
 };
 
+use crate::problem::{self, NodeProblem, ProblemCode};
 use crate::{Takeover, TakeoverPhase, nodes};
 
 /// The observations of one run.
@@ -191,6 +192,15 @@ impl NodeFacts {
 
     pub(crate) fn version(&self) -> Option<&str> {
         Some(&self.status.as_ref()?.process.as_ref()?.version)
+    }
+
+    /// Returns the problems that the node reports about itself.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = NodeProblem> {
+        self.status.iter().flat_map(problem::list)
+    }
+
+    pub(crate) fn problems_of(&self, code: ProblemCode) -> impl Iterator<Item = NodeProblem> {
+        self.problems().filter(move |it| it.code() == code)
     }
 
     pub(crate) fn stats(&self) -> Option<&NodeStats> {

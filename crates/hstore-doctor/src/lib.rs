@@ -8,15 +8,15 @@ mod facts;
 mod finding;
 mod gather;
 pub mod nodes;
+pub mod problem;
 mod report;
 pub mod revocation;
 mod takeover;
 
 use hstore_term::phrase as text;
 
-pub use checks::slow_link::problem as slow_link_problem;
+pub use checks::expiry as certificate_expiry;
 pub use checks::upgrade::describe_window;
-pub use checks::{clocks, expiry as certificate_expiry, limit_problem, progress, reported};
 pub use facts::Facts;
 use facts::{ClockOffset, DiskFacts, Endpoint, Examination, NodeFacts, Probe, Process, median};
 pub use finding::{Code, Finding, Severity};

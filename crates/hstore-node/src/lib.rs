@@ -73,9 +73,10 @@ pub use membership::priority::LeaderPriorities;
 pub use memory_plan::MemoryPlan;
 pub use node::{Backup, HealthStats, Node, PendingClaim, Roster};
 pub use node::{ChangePage, ChangeQuery, List};
+pub use peer::LinkFault;
 pub use peer::RoundTrips;
 pub use raft::CommittedEntry;
-pub use raft::{FOLLOWER_COMMIT, entry_times, is_vote_outdated};
+pub use raft::{DiskProblem, FOLLOWER_COMMIT, entry_times, is_vote_outdated};
 pub use raft::{
     Replay, ReplayError, ReplayTarget, encoded_proposals, remove_keys, without_signing_keys,
 };

@@ -39,7 +39,7 @@ pub(crate) async fn health_failure(
     } else if !serializable && refuses_clients(options) {
         Some(NO_REVOCATION_LIST.to_owned())
     } else if !serializable && let Some(problem) = node.disk_failure() {
-        Some(problem)
+        Some(problem.to_string())
     } else if !serializable && !has_quorum(node) {
         Some("RAFT NO LEADER".to_owned())
     } else if !serializable && options.awaits_auth(node) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hstore_core::id::NodeId;
-use hstore_doctor::progress;
+use hstore_doctor::problem::sentence;
 use hstore_node::{Node, NodeError};
 use hstore_proto::hstore::v1::{
     self, ExamineRequest, ExamineResponse, KillRequest, KillResponse, LogLine, LogsRequest,
@@ -21,7 +21,7 @@ use crate::errors::node_error;
 use crate::host_probe::HostProbe;
 use crate::pipeline::admit::response::{permit, within};
 use crate::pipeline::call::{CallContext, RpcResult};
-use crate::stats::{self, DAY_METADATA, StatsHistory, missing_settings};
+use crate::stats::{self, DAY_METADATA, StatsHistory, missing_settings, problems};
 
 /// The number of log lines returned if the request sets no limit.
 const LOG_LINES_DEFAULT: usize = 500;
@@ -50,38 +50,18 @@ implement!(
             let data_dir = self.data_dir.clone();
             let sync_time = self.node.majority_sync_time();
             let mut response = render::node_status(status, data_dir, resident_bytes, sync_time);
-            response.problems.extend(self.node.disk_problem());
-            for link in self.node.slow_links() {
-                response.problems.push(hstore_doctor::slow_link_problem(
-                    &link.name,
-                    link.written_bytes_per_second,
-                    link.received_bytes_per_second,
-                ));
-            }
-            response.problems.extend(progress_problems(&self.node));
-            for (remote, reason) in self.security.refused_peers() {
-                let problem = progress::refusal_problem(remote, &reason);
-                response.problems.push(problem);
-            }
-            let clock_problems = crate::clock::problems(&self.node).await;
-            response.problems.extend(clock_problems);
-            for cluster in self.node.archive_status().unwrap_or_default().predecessors {
-                let topic = hstore_doctor::reported::PREDECESSOR;
-                response.problems.push(format!("{topic}{cluster:016x}"));
-            }
-            response
-                .problems
-                .extend(self.stats_history.limits.problems());
             let auth = self.node.auth();
             let call = CallContext::new(&request, &self.node);
             let is_root = call.is_ok_and(|it| auth.check_root(&it.principal).is_ok());
-            response
-                .problems
-                .extend(stats::credentials::problem(&auth, is_root));
-            response
-                .problems
-                .extend(self.stats_history.elections.problem());
-            response.problems.extend(missing);
+            let mut problems = problems::of_node(&self.node, &self.security);
+            problems.extend(crate::clock::problems(&self.node).await);
+            problems.extend(self.stats_history.limits.problems());
+            problems.extend(crate::descriptors::problems());
+            problems.extend(stats::credentials::problem(&auth, is_root));
+            problems.extend(self.stats_history.elections.problem());
+            problems.extend(missing);
+            response.problems.extend(problems.iter().map(sentence));
+            response.typed_problems = problems;
             response.stats = stats::decode(&self.node.note());
             Ok(Response::new(response))
         }
@@ -165,22 +145,4 @@ pub(crate) fn recent_logs(LogsRequest { after, limit }: LogsRequest) -> LogsResp
         last: page.last,
         missed: page.missed,
     }
-}
-
-/// Lists what keeps this node from making progress although its peers respond.
-fn progress_problems(node: &Node) -> Vec<String> {
-    let links = node.faulty_links().into_iter();
-    let mut problems: Vec<_> = links
-        .map(|(peer, symptom)| progress::link_problem(&peer, &symptom))
-        .collect();
-    let voters = node.blocking_voters();
-    if !voters.is_empty() {
-        problems.push(progress::stall_problem(&voters));
-    }
-    if node.is_out_of_memory() {
-        problems.push(progress::OUT_OF_MEMORY_PROBLEM.to_owned());
-    } else if node.is_short_of_memory() {
-        problems.push(progress::MEMORY_PROBLEM.to_owned());
-    }
-    problems
 }

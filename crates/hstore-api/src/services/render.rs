@@ -165,6 +165,7 @@ pub(crate) fn node_status(
         term: status.leader_state.term.0,
         leader: id_or_zero(status.leader_state.leader),
         problems,
+        typed_problems: Vec::new(),
         member: Some(member(status.node, status.member)),
         log: Some(v1::LogStatus {
             commit_index: index_or_zero(status.committed),

@@ -1,7 +1,7 @@
 //! Finds the users whose last credentials are about to expire, or just have.
 
 use hstore_core::auth::{Auth, Credential};
-use hstore_doctor::reported::CREDENTIALS;
+use hstore_doctor::problem::{self, NodeProblem, ProblemCode};
 use hstore_term::{escape, phrase};
 
 use crate::pipeline::identify::identity::now_s;
@@ -34,7 +34,7 @@ pub(crate) fn expiring(auth: &Auth) -> Vec<(u64, &str)> {
     users
 }
 
-pub(crate) fn problem(auth: &Auth, may_list_users: bool) -> Option<String> {
+pub(crate) fn problem(auth: &Auth, may_list_users: bool) -> Option<NodeProblem> {
     let users = Some(expiring(auth)).filter(|it| !it.is_empty())?;
     let describe = |(expires_s, name): &(u64, &str)| {
         let name = escape::line(name);
@@ -55,8 +55,7 @@ pub(crate) fn problem(auth: &Auth, may_list_users: bool) -> Option<String> {
     } else {
         "the root role shows which".to_owned()
     };
-    Some(format!(
-        "{CREDENTIALS}: the last ones of {} ({names})",
-        phrase::count(users.len() as u64, "user")
-    ))
+    let count = phrase::count(users.len() as u64, "user");
+    let detail = format!("the last ones of {count} ({names})");
+    Some(problem::new(ProblemCode::Credentials, detail))
 }

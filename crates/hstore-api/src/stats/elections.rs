@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use hstore_doctor::reported::ELECTIONS;
+use hstore_doctor::problem::{self, NodeProblem, ProblemCode};
 use hstore_node::LeaderState;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,12 +41,12 @@ impl Elections {
         times.rotate_left(1);
     }
 
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<NodeProblem> {
         let oldest = self.0.lock().unwrap_or_else(PoisonError::into_inner)[0]?;
         (oldest.elapsed() < Duration::from_mins(WINDOW_MINUTES)).then(|| {
-            format!(
-                "{ELECTIONS}: at least {CHANGES_MIN} leader changes in {WINDOW_MINUTES} minutes"
-            )
+            let detail =
+                format!("at least {CHANGES_MIN} leader changes in {WINDOW_MINUTES} minutes");
+            problem::new(ProblemCode::Elections, detail)
         })
     }
 }

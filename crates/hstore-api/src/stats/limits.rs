@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use hstore_core::capacity::{Kind, Usage};
+use hstore_doctor::problem::{self, NodeProblem};
 
 /// A transient limit reports the median of this many samples. That hides a burst, but not a full
 /// queue that drains now and then.
@@ -40,10 +41,8 @@ impl Limits {
     }
 
     /// Describes the limits that are near.
-    pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
-        self.list()
-            .into_iter()
-            .filter_map(hstore_doctor::limit_problem)
+    pub(crate) fn problems(&self) -> impl Iterator<Item = NodeProblem> {
+        self.list().into_iter().filter_map(problem::limit)
     }
 }
 

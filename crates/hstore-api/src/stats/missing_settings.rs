@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hstore_doctor::reported::{BACKUP_STOPPED, SETTING_MISSING};
+use hstore_doctor::problem::{self, NodeProblem, ProblemCode};
 use hstore_node::Node;
 use hstore_runtime::dynamic_settings::env_var_of;
 use hstore_runtime::dynamic_settings::expected::{self, Missing};
@@ -20,7 +20,7 @@ pub(crate) fn list(node: &Node, variables: &[&'static str]) -> Vec<Missing> {
 }
 
 /// Describes the missing settings as problems of this node.
-pub(crate) async fn problems(node: &Node, variables: &[&'static str]) -> Vec<String> {
+pub(crate) async fn problems(node: &Node, variables: &[&'static str]) -> Vec<NodeProblem> {
     let has_quorum = node.leader_state().borrow().quorum;
     // `doctor` must pass as soon as the command that it has suggested returns.
     if has_quorum && !expected::missing(&node.options(), variables).is_empty() {
@@ -28,13 +28,16 @@ pub(crate) async fn problems(node: &Node, variables: &[&'static str]) -> Vec<Str
     }
     let describe = |missing: Missing| match missing {
         Missing::Backup(location) => {
-            format!("{BACKUP_STOPPED}: before the restore, its location was {location}")
+            let detail = format!("before the restore, its location was {location}");
+            problem::new(ProblemCode::BackupStopped, detail)
         }
-        Missing::Variable(name) => format!(
-            "{SETTING_MISSING}: the cluster has never had {name}, and {} applies only when a \
-             cluster is founded",
-            env_var_of(name)
-        ),
+        Missing::Variable(name) => {
+            let detail = format!(
+                "the cluster has never had {name}, and {} applies only when a cluster is founded",
+                env_var_of(name)
+            );
+            problem::new(ProblemCode::SettingMissing, detail)
+        }
     };
     list(node, variables).into_iter().map(describe).collect()
 }

@@ -12,6 +12,7 @@ mod elections;
 mod history;
 mod limits;
 pub(crate) mod missing_settings;
+pub(crate) mod problems;
 mod window;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use hstore_core::alarm::AlarmKind;
 use hstore_core::capacity::Usage;
 use hstore_core::id::LogId;
+use hstore_doctor::problem::sentence;
 use hstore_node::{Node, NodeStatus, Role};
 use hstore_proto::hstore::v1::{NodeStats, PeerTiming};
 use hstore_runtime::telemetry::metrics::{LEADER_CHANGES, PROPOSALS_FAILED};
@@ -64,9 +66,13 @@ pub(crate) async fn run_sampler(
         window.add(Sample::take(&node));
         let status = node.status();
         let mut stats = collect(&status, &window, leases, &data_dir);
-        stats.problems.extend(node.disk_problem());
+        stats
+            .problems
+            .extend(node.disk_problem().map(|it| it.to_string()));
         history.limits.add(usage(&stats));
-        stats.problems.extend(history.limits.problems());
+        stats
+            .problems
+            .extend(history.limits.problems().map(|it| sentence(&it)));
         let lag = index(status.committed).saturating_sub(index(status.applied));
         history.add(Instant::now(), &stats, lag);
         let note = [stats.encode_to_vec(), history.timeline.note()].concat();
@@ -139,7 +145,7 @@ fn collect(status: &NodeStatus, window: &Window, leases: u64, data_dir: &str) ->
         },
         problems: problems(status)
             .into_iter()
-            .chain(descriptors::problems())
+            .chain(descriptors::problems().map(|it| sentence(&it)))
             .collect(),
     }
 }

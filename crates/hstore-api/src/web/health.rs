@@ -67,7 +67,7 @@ impl Check {
         if self == Check::LinearizableRead
             && let Some(problem) = node.disk_failure()
         {
-            return Err(problem);
+            return Err(problem.to_string());
         }
         match self {
             Check::DataCorruption => data_corruption(node),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::reported::PREDECESSOR;
 use crate::Severity::{Note, Problem};
+use crate::problem::ProblemCode;
 use crate::text;
 use crate::{Code, Facts, Finding};
 
@@ -32,11 +32,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let help = "run `hstore-server backup list` to see what can be restored";
         findings.push(Note.finding(Code::BackupGap, &[], message, help));
     }
-    let statuses = facts.nodes.iter().filter_map(|node| node.status.as_ref());
-    let problems = statuses.flat_map(|status| &status.problems);
-    let predecessors: BTreeSet<_> = problems
-        .filter_map(|it| it.strip_prefix(PREDECESSOR))
-        .collect();
+    let nodes = facts.nodes.iter();
+    let problems = nodes.flat_map(|it| it.problems_of(ProblemCode::BackupPredecessor));
+    let predecessors: BTreeSet<_> = problems.map(|it| it.subject).collect();
     for cluster in predecessors {
         let message = format!(
             "{target} still holds the backup of cluster {cluster}, from which this one was \

@@ -1,36 +1,10 @@
 //! Reports the limits that a node is near or has reached.
-//!
-//! A node lists them among its problems as `TOPIC: CAUSE; REMEDY`, so that a client of any version
-//! can show a limit that it does not know.
 
-use hstore_core::capacity::{self, Kind, OPEN_FILES, QUOTA, Usage};
+use hstore_core::capacity::{OPEN_FILES, QUOTA};
 
 use crate::Severity::Problem;
-use crate::{Code, Facts, Finding, text};
-
-const CLUSTER_TOPIC: &str = "cluster limit ";
-const NODE_TOPIC: &str = "node limit ";
-
-/// Describes a limit, if it is near.
-pub fn problem(usage: Usage) -> Option<String> {
-    let capacity::Limit { name, kind, remedy } = usage.limit;
-    let topic = if *kind == Kind::Cluster {
-        CLUSTER_TOPIC
-    } else {
-        NODE_TOPIC
-    };
-    usage.is_near().then(|| {
-        let [used, max] = [usage.used, usage.max].map(|amount| {
-            if name.ends_with("_bytes") {
-                text::size(amount)
-            } else {
-                amount.to_string()
-            }
-        });
-        let percent = usage.used.saturating_mul(100) / usage.max;
-        format!("{topic}{name}: {percent}% used ({used} of {max}); {remedy}")
-    })
-}
+use crate::problem::{self, NodeProblem, ProblemCode};
+use crate::{Code, Facts, Finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     // Each finding with its subject, so that a limit of the cluster is reported once.
@@ -39,14 +13,14 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let (name, Some(stats)) = (&node.name, node.stats()) else {
             continue;
         };
-        // Nodes before 0.3.0 report only these numbers.
+        // A node reports a limit only once it has been near for a while.
         let derived = [
             QUOTA.usage(stats.logical_bytes, stats.quota_bytes),
             OPEN_FILES.usage(stats.open_files, stats.open_files_max),
         ]
-        .map(problem);
-        let problems = stats.problems.iter().chain(derived.iter().flatten());
-        for (subject, finding) in problems.filter_map(|it| parse(name, it)) {
+        .map(problem::limit);
+        let problems = node.problems().chain(derived.into_iter().flatten());
+        for (subject, finding) in problems.filter_map(|it| finding(name, &it)) {
             match found.iter_mut().find(|(other, _)| *other == subject) {
                 Some((_, same)) if same.nodes.contains(name) => {}
                 Some((_, same)) => same.nodes.push(name.clone()),
@@ -58,21 +32,26 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 }
 
 /// Returns the subject and the finding of a problem that concerns a limit.
-fn parse(node: &str, problem: &str) -> Option<(String, Finding)> {
-    let (topic, rest) = problem.split_once(": ")?;
-    let (cause, help) = rest.split_once("; ")?;
+fn finding(node: &str, problem: &NodeProblem) -> Option<(String, Finding)> {
+    let NodeProblem {
+        subject: limit,
+        detail,
+        remedy,
+        ..
+    } = problem;
     let reached = |code| {
-        let message = format!("{node}: {cause}");
+        let message = format!("{node}: {detail}");
         Some((
             message.clone(),
-            Problem.finding(code, &[node], message, help),
+            Problem.finding(code, &[node], message, remedy),
         ))
     };
-    let (owner, limit) = match (topic, topic.strip_prefix(CLUSTER_TOPIC)) {
-        ("connection limit", _) => return reached(Code::ConnectionLimit),
-        ("open file limit", _) => return reached(Code::FileLimit),
-        (_, Some(limit)) => ("the cluster", limit),
-        (_, None) => (node, topic.strip_prefix(NODE_TOPIC)?),
+    let owner = match problem.code() {
+        ProblemCode::ConnectionLimit => return reached(Code::ConnectionLimit),
+        ProblemCode::FileLimit => return reached(Code::FileLimit),
+        ProblemCode::ClusterLimit => "the cluster",
+        ProblemCode::NodeLimit => node,
+        _ => return None,
     };
     let code = match limit {
         _ if limit == QUOTA.name => Code::Quota,
@@ -80,6 +59,6 @@ fn parse(node: &str, problem: &str) -> Option<(String, Finding)> {
         _ => Code::LimitNear,
     };
     let subject = format!("the limit {limit} of {owner}");
-    let finding = Problem.finding(code, &[node], format!("{subject} is {cause}"), help);
+    let finding = Problem.finding(code, &[node], format!("{subject} is {detail}"), remedy);
     Some((subject, finding))
 }

@@ -2,16 +2,16 @@
 
 mod addresses;
 mod backup;
-pub mod clocks;
+mod clocks;
 mod disk_health;
 mod limits;
 mod priority;
-pub mod progress;
-pub mod reported;
+mod progress;
+mod reported;
 mod resources;
 mod scrub;
 mod security;
-pub(crate) mod slow_link;
+mod slow_link;
 mod takeover;
 pub(crate) mod upgrade;
 
@@ -24,7 +24,6 @@ use crate::text;
 use crate::{Code, Examination, Facts, Finding, NodeFacts, Probe, Process, Severity};
 
 use Severity::{Note, Outage, Problem};
-pub use limits::problem as limit_problem;
 pub use security::expiry;
 pub(super) use security::validity_problem;
 

@@ -9,6 +9,7 @@ use hstore_client::v1::{
 use hstore_core::capacity;
 
 use super::*;
+use crate::problem::{self, ProblemCode as C};
 use crate::{ClockOffset, DiskFacts, Endpoint, Takeover, TakeoverPhase};
 use hstore_fake_node::fixtures::{cluster, member};
 
@@ -198,13 +199,13 @@ fn missing_settings_are_reported_once() {
                     problem setting_missing n3";
     check(expected, |facts| {
         for node in &mut facts.nodes[1..] {
-            node.status.get_or_insert_default().problems = vec![
-                format!("{}: /a", reported::BACKUP_STOPPED),
-                format!("{}: a", reported::SETTING_MISSING),
+            node.status.get_or_insert_default().typed_problems = vec![
+                problem::new(C::BackupStopped, "/a"),
+                problem::new(C::SettingMissing, "a"),
             ];
         }
-        let own = format!("{}: b", reported::SETTING_MISSING);
-        facts.status().problems.push(own);
+        let own = problem::new(C::SettingMissing, "b");
+        facts.status().typed_problems.push(own);
     });
 }
 
@@ -280,16 +281,21 @@ fn quota_applies_to_data_rather_than_file_size() {
 
 #[test]
 fn reports_of_clocks_become_findings() {
-    use super::clocks::{DISAGREEMENT, doubt_problem, offset_problem};
     for (problem, expected) in [
-        (offset_problem(400_000), ""),
-        (offset_problem(-600_000), "problem clock_offset n2"),
-        (Some(DISAGREEMENT.to_owned()), "problem clock_disagreement"),
-        (Some(doubt_problem(&(3..=9), None)), "note doubtful_times"),
+        (problem::clock_offset(400_000), ""),
+        (problem::clock_offset(-600_000), "problem clock_offset n2"),
+        (
+            Some(problem::new(C::ClockDisagreement, "")),
+            "problem clock_disagreement",
+        ),
+        (
+            Some(problem::doubtful_times(&(3..=9), None)),
+            "note doubtful_times",
+        ),
     ] {
         check(expected, |facts| {
             let status = facts.nodes[1].status.as_mut().unwrap();
-            status.problems.extend(problem.clone());
+            status.typed_problems.extend(problem.clone());
         });
     }
 }
@@ -549,8 +555,10 @@ fn each_near_limit_is_reported_once_and_names_no_flag() {
         };
         let findings = check(&expected, |facts| {
             for (node, used) in facts.nodes.iter_mut().zip(79..) {
-                let stats = node.status.as_mut().unwrap().stats.as_mut().unwrap();
-                stats.problems.extend(limit_problem(limit.usage(used, 100)));
+                let status = node.status.as_mut().unwrap();
+                status
+                    .typed_problems
+                    .extend(problem::limit(limit.usage(used, 100)));
             }
         });
         assert_eq!(findings[0].help, limit.remedy);
@@ -561,12 +569,12 @@ fn each_near_limit_is_reported_once_and_names_no_flag() {
 #[test]
 fn member_that_writes_outrun_is_reported_with_both_rates() {
     let findings = check("problem lag n3", |facts| {
-        let problem = crate::slow_link_problem("n3", 3 << 20, 100 << 10);
+        let problem = problem::slow_link("n3", 3 << 20, 100 << 10);
         facts.nodes[0]
             .status
             .as_mut()
             .unwrap()
-            .problems
+            .typed_problems
             .push(problem);
     });
     for rate in [3 << 20, 100 << 10] {
@@ -595,13 +603,13 @@ fn loopback_address_matters_only_across_hosts() {
 
 #[test]
 fn refused_certificate_replaces_only_the_link_faults_that_it_explains() {
-    let refuse = |facts: &mut Facts, symptom: &str| {
-        facts.status().problems = vec![progress::link_problem("n1", symptom)];
-        let refusal = progress::refusal_problem([10, 0, 0, 3].into(), "cause; remedy");
-        facts.nodes[0].status.as_mut().unwrap().problems = vec![refusal];
+    let refuse = |facts: &mut Facts, code| {
+        facts.status().typed_problems = vec![problem::about(code, "n1", "")];
+        let refusal = problem::with_remedy(C::PeerRefused, "10.0.0.3", "cause; remedy");
+        facts.nodes[0].status.as_mut().unwrap().typed_problems = vec![refusal];
     };
     let findings = check("problem peer_refused n1", |it| {
-        refuse(it, "new connections fail (unexpected end of file)");
+        refuse(it, C::LinkConnection);
     });
     let message = "n1 refuses the peer certificate from 10.0.0.3: cause";
     assert_eq!(
@@ -609,37 +617,36 @@ fn refused_certificate_replaces_only_the_link_faults_that_it_explains() {
         (message, "remedy")
     );
     check("problem link_faulty n3,n1; problem peer_refused n1", |it| {
-        refuse(it, "large packets are lost");
+        refuse(it, C::LinkLossy);
     });
     check("problem peer_refused n3,n1", |it| {
-        let symptom = "new connections fail (the server's certificate has expired)";
-        it.status().problems = vec![progress::link_problem("n1", symptom)];
+        it.status().typed_problems = vec![problem::about(C::LinkCertificate, "n1", "")];
     });
 }
 
 #[test]
 fn nodes_in_contact_are_reported_if_they_make_no_progress() {
-    let link = progress::link_problem("n1", "large packets are lost");
+    let link = problem::about(C::LinkLossy, "n1", "large packets are lost");
     let findings = check("problem link_faulty n3,n1", |it| {
-        it.status().problems = vec![link];
+        it.status().typed_problems = vec![link];
     });
     assert_eq!(
         findings[0].message,
         "the link from n3 to n1 carries heartbeats, but large packets are lost"
     );
-    let stall = progress::stall_problem(&["n1".to_owned(), "n2".to_owned()]);
+    let stall = problem::new(C::CommitStalled, "no entries reach n1");
     check("outage commit_stalled n3", |it| {
-        it.status().problems = vec![stall];
+        it.status().typed_problems = vec![stall];
     });
     let fail_health = |it: &mut Facts| it.nodes[2].health_failure = Some("RANGE ERROR".to_owned());
     check("problem unhealthy n3", fail_health);
     check("problem memory_short n3", |it| {
         fail_health(it);
-        it.status().problems = vec![progress::MEMORY_PROBLEM.to_owned()];
+        it.status().typed_problems = vec![problem::new(C::MemoryShort, "")];
     });
     let findings = check("problem quorum_risk n3; problem memory_short n3", |it| {
         it.view().members[2].lag = 9_000;
-        it.status().problems = vec![progress::OUT_OF_MEMORY_PROBLEM.to_owned()];
+        it.status().typed_problems = vec![problem::new(C::MemoryFull, "")];
     });
     let says_so = |it: &Finding| it.message.contains("has stopped following");
     assert!(findings.iter().any(says_so));

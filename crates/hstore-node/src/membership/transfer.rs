@@ -59,7 +59,7 @@ impl Transfers {
             return Err(OpError::Retry);
         }
         let term = self.consensus.replica.term();
-        let disk_problem = self.consensus.log.disk().problem();
+        let disk_problem = self.consensus.log.disk().problem().map(|it| it.to_string());
         let to = match reason {
             Reason::Operator(Some(to)) if to == self.consensus.node() => return Ok(Some(to)),
             Reason::Operator(Some(to)) => self.check_named(to).await?,

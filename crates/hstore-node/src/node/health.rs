@@ -10,7 +10,9 @@ use hstore_core::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
+use crate::peer::LinkFault;
 use crate::peer::kind;
+use crate::raft::DiskProblem;
 use crate::status::SlowLink;
 
 /// A node's connectivity, and its failures since it started.
@@ -66,15 +68,14 @@ impl Node {
         }
     }
 
-    /// Returns a description that starts with "unhealthy disk" while the disk is hung, too slow or
-    /// short of space.
-    pub fn disk_problem(&self) -> Option<String> {
+    /// Returns the problem while the disk is hung, too slow or short of space.
+    pub fn disk_problem(&self) -> Option<DiskProblem> {
         self.shared.consensus.log.disk().problem()
     }
 
     /// Returns the [`Node::disk_problem`], unless a majority's disks are just as slow. Clients then
     /// gain nothing by moving to another node.
-    pub fn disk_failure(&self) -> Option<String> {
+    pub fn disk_failure(&self) -> Option<DiskProblem> {
         self.shared.consensus.log.disk().failure()
     }
 
@@ -90,10 +91,10 @@ impl Node {
 
     /// Returns the peers that respond to heartbeats but would get no entries from this node, by
     /// name and with the symptom.
-    pub fn faulty_links(&self) -> Vec<(String, String)> {
+    pub fn faulty_links(&self) -> Vec<(String, LinkFault)> {
         let links = self.shared.peers.monitor.faulty_links().into_iter();
         links
-            .map(|(peer, fault)| (self.name_of(peer), fault.to_string()))
+            .map(|(peer, fault)| (self.name_of(peer), fault))
             .collect()
     }
 

@@ -19,10 +19,11 @@ const PADDING: &[u8] = &[0; 10 << 10];
 
 /// The reason that a link failed its test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LinkFault {
-    /// The packets of a TLS handshake can be too large as well.
+pub enum LinkFault {
+    /// No connection can be opened. The packets of a TLS handshake can be too large as well.
     #[error("new connections fail ({0})")]
     Connection(String),
+    /// A padded request gets no response.
     #[error("large packets are lost")]
     LargePackets,
 }

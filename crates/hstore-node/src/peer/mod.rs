@@ -20,7 +20,8 @@ pub(crate) use directory::Directory;
 pub(crate) use frame::{
     Rejection, RpcRequest, RpcResponse, decode, decode_request, encode, read_frame,
 };
-pub(crate) use link_test::{LinkFault, test_link};
+pub use link_test::LinkFault;
+pub(crate) use link_test::test_link;
 pub(crate) use monitor::{MESH_VOTERS_MAX, Monitor, PeerSpace, Report, SpaceReport, SyncReport};
 pub(crate) use overlap::Overlap;
 pub use round_trips::RoundTrips;

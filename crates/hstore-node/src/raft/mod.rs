@@ -55,6 +55,7 @@ pub use key_removal::remove_keys;
 pub(crate) use lineage::{Lineage, Tenure};
 pub(crate) use log::admission::{Refused, Room};
 pub(crate) use log::backlog::Hold;
+pub use log::disk_health::DiskProblem;
 pub(crate) use log::disk_health::Grade;
 #[cfg(test)]
 pub(crate) use log::disk_health::UNHEALTHY as UNHEALTHY_SAMPLES;

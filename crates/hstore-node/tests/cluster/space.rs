@@ -147,7 +147,11 @@ fn leave_free(host: &Host, bytes: u64) {
 }
 
 async fn until_problem(node: &Node, text: &str) {
-    until(|| node.disk_problem().is_some_and(|it| it.contains(text))).await;
+    until(|| {
+        node.disk_problem()
+            .is_some_and(|it| it.detail.contains(text))
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -6136,6 +6136,19 @@ pub struct NodeStatusResponse {
     pub process: ::core::option::Option<ProcessStatus>,
     #[prost(message, optional, tag = "12")]
     pub stats: ::core::option::Option<NodeStats>,
+    #[prost(message, repeated, tag = "13")]
+    pub typed_problems: ::prost::alloc::vec::Vec<NodeProblem>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeProblem {
+    #[prost(enumeration = "ProblemCode", tag = "1")]
+    pub code: i32,
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogStatus {
@@ -6278,6 +6291,95 @@ pub struct DiskExamination {
     pub total_bytes: u64,
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProblemCode {
+    Unspecified = 0,
+    DiskShort = 1,
+    DiskSlow = 2,
+    LinkSlow = 3,
+    LinkCertificate = 4,
+    LinkConnection = 5,
+    LinkLossy = 6,
+    PeerRefused = 7,
+    CommitStalled = 8,
+    MemoryShort = 9,
+    MemoryFull = 10,
+    ClockDisagreement = 11,
+    ClockOffset = 12,
+    DoubtfulTimes = 13,
+    BackupPredecessor = 14,
+    BackupStopped = 15,
+    SettingMissing = 16,
+    ClusterLimit = 17,
+    NodeLimit = 18,
+    ConnectionLimit = 19,
+    FileLimit = 20,
+    Elections = 21,
+    Credentials = 22,
+}
+impl ProblemCode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROBLEM_CODE_UNSPECIFIED",
+            Self::DiskShort => "PROBLEM_CODE_DISK_SHORT",
+            Self::DiskSlow => "PROBLEM_CODE_DISK_SLOW",
+            Self::LinkSlow => "PROBLEM_CODE_LINK_SLOW",
+            Self::LinkCertificate => "PROBLEM_CODE_LINK_CERTIFICATE",
+            Self::LinkConnection => "PROBLEM_CODE_LINK_CONNECTION",
+            Self::LinkLossy => "PROBLEM_CODE_LINK_LOSSY",
+            Self::PeerRefused => "PROBLEM_CODE_PEER_REFUSED",
+            Self::CommitStalled => "PROBLEM_CODE_COMMIT_STALLED",
+            Self::MemoryShort => "PROBLEM_CODE_MEMORY_SHORT",
+            Self::MemoryFull => "PROBLEM_CODE_MEMORY_FULL",
+            Self::ClockDisagreement => "PROBLEM_CODE_CLOCK_DISAGREEMENT",
+            Self::ClockOffset => "PROBLEM_CODE_CLOCK_OFFSET",
+            Self::DoubtfulTimes => "PROBLEM_CODE_DOUBTFUL_TIMES",
+            Self::BackupPredecessor => "PROBLEM_CODE_BACKUP_PREDECESSOR",
+            Self::BackupStopped => "PROBLEM_CODE_BACKUP_STOPPED",
+            Self::SettingMissing => "PROBLEM_CODE_SETTING_MISSING",
+            Self::ClusterLimit => "PROBLEM_CODE_CLUSTER_LIMIT",
+            Self::NodeLimit => "PROBLEM_CODE_NODE_LIMIT",
+            Self::ConnectionLimit => "PROBLEM_CODE_CONNECTION_LIMIT",
+            Self::FileLimit => "PROBLEM_CODE_FILE_LIMIT",
+            Self::Elections => "PROBLEM_CODE_ELECTIONS",
+            Self::Credentials => "PROBLEM_CODE_CREDENTIALS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROBLEM_CODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROBLEM_CODE_DISK_SHORT" => Some(Self::DiskShort),
+            "PROBLEM_CODE_DISK_SLOW" => Some(Self::DiskSlow),
+            "PROBLEM_CODE_LINK_SLOW" => Some(Self::LinkSlow),
+            "PROBLEM_CODE_LINK_CERTIFICATE" => Some(Self::LinkCertificate),
+            "PROBLEM_CODE_LINK_CONNECTION" => Some(Self::LinkConnection),
+            "PROBLEM_CODE_LINK_LOSSY" => Some(Self::LinkLossy),
+            "PROBLEM_CODE_PEER_REFUSED" => Some(Self::PeerRefused),
+            "PROBLEM_CODE_COMMIT_STALLED" => Some(Self::CommitStalled),
+            "PROBLEM_CODE_MEMORY_SHORT" => Some(Self::MemoryShort),
+            "PROBLEM_CODE_MEMORY_FULL" => Some(Self::MemoryFull),
+            "PROBLEM_CODE_CLOCK_DISAGREEMENT" => Some(Self::ClockDisagreement),
+            "PROBLEM_CODE_CLOCK_OFFSET" => Some(Self::ClockOffset),
+            "PROBLEM_CODE_DOUBTFUL_TIMES" => Some(Self::DoubtfulTimes),
+            "PROBLEM_CODE_BACKUP_PREDECESSOR" => Some(Self::BackupPredecessor),
+            "PROBLEM_CODE_BACKUP_STOPPED" => Some(Self::BackupStopped),
+            "PROBLEM_CODE_SETTING_MISSING" => Some(Self::SettingMissing),
+            "PROBLEM_CODE_CLUSTER_LIMIT" => Some(Self::ClusterLimit),
+            "PROBLEM_CODE_NODE_LIMIT" => Some(Self::NodeLimit),
+            "PROBLEM_CODE_CONNECTION_LIMIT" => Some(Self::ConnectionLimit),
+            "PROBLEM_CODE_FILE_LIMIT" => Some(Self::FileLimit),
+            "PROBLEM_CODE_ELECTIONS" => Some(Self::Elections),
+            "PROBLEM_CODE_CREDENTIALS" => Some(Self::Credentials),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod node_client {

@@ -93,7 +93,7 @@ fn idle_cluster_names_a_link_that_loses_large_packets_and_avoids_it() {
             nodes[1].faulty_links().len() == 2
         })
         .await;
-        let expected = ("n0".to_owned(), "large packets are lost".to_owned());
+        let expected = ("n0".to_owned(), hstore_node::LinkFault::LargePackets);
         assert_eq!(nodes[1].faulty_links()[0], expected);
         assert_eq!(nodes[0].faulty_links(), []);
         let refused = nodes[0]

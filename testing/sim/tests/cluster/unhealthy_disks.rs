@@ -53,7 +53,13 @@ fn leader_with_a_hung_or_slow_disk_hands_over_without_failing_a_write() {
             let new_term = term(&nodes[1]);
             // The verdict outlasts the writes.
             sleep(Duration::from_secs(5)).await;
-            assert!(nodes[0].disk_problem().unwrap().contains("WAL syncs"));
+            assert!(
+                nodes[0]
+                    .disk_problem()
+                    .unwrap()
+                    .detail
+                    .contains("WAL syncs")
+            );
             assert!(
                 nodes[1]
                     .transfer_leader(Some(world.id(0)), soon())
@@ -95,7 +101,13 @@ fn requests_at_a_leader_whose_flush_hangs_do_not_wait_for_their_deadline() {
         );
         assert_eq!(read.unwrap_err().code(), ErrorCode::NoQuorum);
         assert!(started_at.elapsed() < 2 * HANDOVER_MAX);
-        assert!(nodes[0].disk_problem().unwrap().contains("store flushes"));
+        assert!(
+            nodes[0]
+                .disk_problem()
+                .unwrap()
+                .detail
+                .contains("store flushes")
+        );
         assert!(serves(&nodes[1], PROMPT).await);
     });
 }
@@ -110,7 +122,13 @@ fn hung_log_read_makes_the_disk_unhealthy() {
         world.disk_latency(0).stall_executor("read");
         let lagging = world.start(2).await;
         assert_eq!(read_all(&lagging).await.len(), 20);
-        assert!(nodes[0].disk_problem().unwrap().contains("WAL reads"));
+        assert!(
+            nodes[0]
+                .disk_problem()
+                .unwrap()
+                .detail
+                .contains("WAL reads")
+        );
     });
 }
 

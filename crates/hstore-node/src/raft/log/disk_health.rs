@@ -96,20 +96,30 @@ impl Tracker {
     }
 }
 
+/// The reason that a disk is unhealthy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unhealthy disk: {detail}")]
+pub struct DiskProblem {
+    /// Whether it lacks space. Otherwise it is hung or slow.
+    pub is_short: bool,
+    /// What was observed.
+    pub detail: String,
+}
+
 #[derive(Default)]
 struct State {
     trackers: [Tracker; 3],
     /// The samples since the last slow operation, until the disk is fast again.
     calm: Option<u32>,
     /// Why the disk is hung or slow.
-    problem: Option<String>,
+    problem: Option<DiskProblem>,
     /// Why it lacks space.
-    shortage: Option<String>,
+    shortage: Option<DiskProblem>,
     comparison: Comparison,
 }
 
 impl State {
-    fn any_problem(&self) -> Option<&String> {
+    fn any_problem(&self) -> Option<&DiskProblem> {
         self.problem.as_ref().or(self.shortage.as_ref())
     }
 
@@ -172,14 +182,14 @@ impl DiskHealth {
     }
 
     /// Returns the problem, unless the node still serves as fast as its cluster can.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<DiskProblem> {
         let state = self.state.lock();
         let is_failing = state.has_own_problem(state.comparison.is_like_majority);
         state.any_problem().filter(|_| is_failing).cloned()
     }
 
     /// Returns why the disk is unhealthy, if it is.
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<DiskProblem> {
         self.state.lock().any_problem().cloned()
     }
 
@@ -250,9 +260,10 @@ impl DiskHealth {
                     ("been slow", run)
                 };
                 let seconds = (interval * (samples - 1)).as_secs();
-                state.problem = Some(format!(
-                    "unhealthy disk: {name} have {verb} for {seconds} s"
-                ));
+                state.problem = Some(DiskProblem {
+                    is_short: false,
+                    detail: format!("{name} have {verb} for {seconds} s"),
+                });
             }
         }
         if state.calm == Some(RECOVERED) {
@@ -297,7 +308,7 @@ impl DiskHealth {
 }
 
 /// `doctor` recognizes the start of the description.
-fn describe_shortage(refused: Option<Refused>, is_short: bool) -> Option<String> {
+fn describe_shortage(refused: Option<Refused>, is_short: bool) -> Option<DiskProblem> {
     let detail = match refused {
         Some(Refused::Entries) => " for the leader's entries".to_owned(),
         Some(Refused::Snapshot { needed_bytes }) => {
@@ -309,5 +320,8 @@ fn describe_shortage(refused: Option<Refused>, is_short: bool) -> Option<String>
         None if is_short => String::new(),
         None => return None,
     };
-    Some(format!("unhealthy disk: too little free space{detail}"))
+    Some(DiskProblem {
+        is_short: true,
+        detail: format!("too little free space{detail}"),
+    })
 }
