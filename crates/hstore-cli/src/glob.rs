@@ -51,8 +51,8 @@ impl Glob {
             match (self.0.get(index), retry) {
                 (Some(Token::Star), _) => (index, retry) = (index + 1, Some((index, offset + 1))),
                 (Some(token), _) if token.accepts(key[offset]) => {
-                    index = index + 1;
-                    offset = offset + 1;
+                    index += 1;
+                    offset += 1;
                 }
                 (_, Some(position)) => (index, offset) = position,
                 (_, None) => return false,

@@ -80,7 +80,7 @@ pub(crate) fn resolve_among(
     let is_unrelated = !hosts.iter().any(|host| listed.contains(host))
         && (is_plaintext || is_local_cluster || hosts.iter().any(is_local));
     if named.is_none() && is_unrelated {
-        name = LOCAL.to_owned();
+        LOCAL.clone_into(&mut name);
         context = Settings::default();
     }
     let requires_tls = name != LOCAL && listed.iter().any(|host| host.uses_tls() == Some(true));

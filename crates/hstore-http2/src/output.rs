@@ -77,8 +77,8 @@ impl Buf for Output {
             bytes -= *at - std::mem::replace(&mut self.consumed, *at);
             let len = bytes.min(payload.len());
             payload.advance(len);
-            bytes = bytes - len;
-            self.payload_bytes = self.payload_bytes - len;
+            bytes -= len;
+            self.payload_bytes -= len;
             self.payloads.pop_front_if(|(_, it)| it.is_empty());
         }
         self.consumed += bytes;

@@ -44,7 +44,7 @@ impl Bandwidth {
             let (idle_at, sent) = &mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner);
             let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
             *idle_at = Instant::now().max(*idle_at) + time;
-            *sent = *sent + bytes as u64;
+            *sent += bytes as u64;
             *idle_at
         };
         if departure > Instant::now() + QUEUE_MAX {

@@ -62,7 +62,7 @@ impl Relaxer {
                     continue;
                 }
                 b'[' | b'{' if is_flow || !self.is_text => {
-                    self.depth = self.depth + 1;
+                    self.depth += 1;
                     self.is_text = false;
                 }
                 b']' | b'}' if is_flow => (self.depth, self.is_text) = (self.depth - 1, false),

@@ -7,7 +7,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::options::{SetOption, is_internal};
 use hstore_core::settings::{
-    ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue,
+    ChangeSettings, NodeType, SettingChange, SettingKey, SettingScope, SettingValue, Settings,
     SettingsVersion,
 };
 use hstore_core::user_limit::UserLimit;
@@ -18,9 +18,9 @@ use hstore_proto::hstore::v1::{
     GetSettingsResponse,
 };
 use hstore_proto::status;
-use hstore_runtime::dynamic_settings;
 use hstore_runtime::dynamic_settings::expected::with_evidence;
-use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF, OPTIONS};
+use hstore_runtime::dynamic_settings::options::{ClusterOption, OFF};
+use hstore_runtime::dynamic_settings::{self, RuntimeSetting};
 use hstore_term::units::format_bytes;
 use tonic::{Request, Response, Status};
 
@@ -183,69 +183,71 @@ impl SettingsService {
             reach: v1::Reach::Unspecified.into(),
         });
         let mut all: Vec<EffectiveSetting> = start.collect();
-        let status = self.node.status();
         let settings = self.node.settings();
-        let effective = self.node.effective();
-        for key in SettingKey::ALL {
-            let index = all.iter().position(|existing| existing.key == key.as_str());
-            let index = index.unwrap_or_else(|| {
-                all.push(EffectiveSetting {
-                    key: key.to_string(),
+        for setting in RuntimeSetting::all() {
+            let flag = all.iter().position(|it| it.key == setting.name());
+            let mut row = flag.map_or_else(
+                || EffectiveSetting {
+                    key: setting.name().to_owned(),
                     origin: "default".to_owned(),
                     ..EffectiveSetting::default()
-                });
-                all.len() - 1
-            });
-            let row = &mut all[index];
-            row.reach = match key.scope() {
+                },
+                |index| all.remove(index),
+            );
+            row.set_reach(match setting.scope() {
                 SettingScope::Both => v1::Reach::Both,
                 SettingScope::Cluster => v1::Reach::Cluster,
                 SettingScope::Node => v1::Reach::Node,
-            }
-            .into();
-            if let Some(setting) = settings.effective(status.node, key) {
-                let is_override = settings.get(Some(status.node), key).is_some();
-                let origin = if is_override {
-                    "cluster, for this node"
-                } else {
-                    "cluster"
-                };
-                origin.clone_into(&mut row.origin);
-                row.value = match &setting.value {
-                    // A short election timeout lowers the interval below the configured value.
-                    SettingValue::HeartbeatMs(_) => {
-                        let ms = effective.heartbeat.as_millis() as u64;
-                        dynamic_settings::format_value(&SettingValue::HeartbeatMs(ms))
-                    }
-                    value => dynamic_settings::format_value(value),
-                };
-            }
-            match key {
-                SettingKey::Name => row.value = effective.name.to_string(),
-                // Report the actual type, because a configured change may still be pending.
-                SettingKey::Type => {
-                    let is_voter = status.leader_state.membership.is_voter(status.node);
-                    let kind = if is_voter {
-                        NodeType::Voter
-                    } else {
-                        NodeType::Learner
-                    };
-                    kind.as_str().clone_into(&mut row.value);
+            });
+            match setting {
+                RuntimeSetting::Typed(key) => self.fill_typed(&mut row, key, &settings),
+                RuntimeSetting::Text(option) => {
+                    let value = settings.options().get(option.name);
+                    row.value =
+                        self.visible(principal, option.name, value.unwrap_or(option.default));
+                    value
+                        .map_or("default", |_| "cluster")
+                        .clone_into(&mut row.origin);
                 }
-                _ => {}
             }
+            all.push(row);
         }
-        all.extend(OPTIONS.iter().map(|option| {
-            let value = settings.options().get(option.name);
-            EffectiveSetting {
-                key: option.name.to_owned(),
-                value: self.visible(principal, option.name, value.unwrap_or(option.default)),
-                origin: value.map_or("default", |_| "cluster").to_owned(),
-                reach: v1::Reach::Cluster.into(),
-            }
-        }));
         all.sort_by(|a, b| a.key.cmp(&b.key));
         all
+    }
+
+    /// Replaces the value that the node was started with, if another one is in effect.
+    fn fill_typed(&self, row: &mut EffectiveSetting, key: SettingKey, settings: &Settings) {
+        let node = self.node.id();
+        let effective = self.node.effective();
+        if let Some(setting) = settings.effective(node, key) {
+            let origin = match settings.get(Some(node), key) {
+                Some(_) => "cluster, for this node",
+                None => "cluster",
+            };
+            origin.clone_into(&mut row.origin);
+            row.value = match &setting.value {
+                // A short election timeout lowers the interval below the configured value.
+                SettingValue::HeartbeatMs(_) => {
+                    let ms = effective.heartbeat.as_millis() as u64;
+                    dynamic_settings::format_value(&SettingValue::HeartbeatMs(ms))
+                }
+                value => dynamic_settings::format_value(value),
+            };
+        }
+        match key {
+            SettingKey::Name => row.value = effective.name.to_string(),
+            // Report the actual type, because a configured change may still be pending.
+            SettingKey::Type => {
+                let kind = if self.node.status().leader_state.membership.is_voter(node) {
+                    NodeType::Voter
+                } else {
+                    NodeType::Learner
+                };
+                kind.as_str().clone_into(&mut row.value);
+            }
+            _ => {}
+        }
     }
 }
 
@@ -257,9 +259,10 @@ fn parse(
     let mut changes = Vec::new();
     let mut options = Vec::new();
     for change in request.changes {
-        match ClusterOption::find(&change.key) {
-            Some(option) => options.push(parse_option(option, &change, &options)?),
-            None => changes.push(parse_change(change, start)?),
+        let setting = RuntimeSetting::parse(&change.key, &start.keys);
+        match setting.map_err(|detail| status::failure(ErrorCode::InvalidConfig, detail))? {
+            RuntimeSetting::Typed(key) => changes.push(parse_change(key, change, start)?),
+            RuntimeSetting::Text(option) => options.push(parse_option(option, &change, &options)?),
         }
     }
     let command = ChangeSettings {
@@ -299,9 +302,12 @@ fn parse_option(
     })
 }
 
-fn parse_change(change: v1::SettingChange, start: &StartSettings) -> Result<SettingChange, Status> {
+fn parse_change(
+    key: SettingKey,
+    change: v1::SettingChange,
+    start: &StartSettings,
+) -> Result<SettingChange, Status> {
     let reject = |detail: String| status::failure(ErrorCode::InvalidConfig, detail);
-    let key = dynamic_settings::parse_key(&change.key, &start.keys).map_err(reject)?;
     let node = (change.node_id != 0).then_some(NodeId(change.node_id));
     let Some(text) = change.value else {
         return Ok(SettingChange::unset(node, key));

@@ -11,7 +11,7 @@ use hstore_core::settings::SettingKey;
 use hstore_proto::hstore::v1::{
     ChangeSettingsRequest, GetSettingsRequest, GetSettingsResponse, Reach, SettingChange,
 };
-use hstore_runtime::dynamic_settings::options::OPTIONS;
+use hstore_runtime::dynamic_settings::RuntimeSetting;
 use hyper::{Response, StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -211,12 +211,9 @@ fn render(ctx: &RequestContext, settings: &GetSettingsResponse) -> Response<Body
         .setting_descriptions()
         .iter()
         .copied();
+    let runtime = RuntimeSetting::all().into_iter();
     let descriptions: Value = startup
-        .chain(OPTIONS.iter().map(|option| (option.name, option.help)))
-        .chain([(
-            SettingKey::Type.as_str(),
-            "Whether the node is a voter or a learner",
-        )])
+        .chain(runtime.filter_map(|it| Some((it.name(), it.help()?))))
         .filter(|(key, _)| effective.contains_key(*key))
         .collect();
     let document = json!({

@@ -118,7 +118,7 @@ impl Report {
         status.archived_index = progress.archived.0;
         status.last_object = (progress.last_object.map(|it| it.to_string())).unwrap_or_default();
         status.error = error;
-        status.gap = progress.gap.clone();
+        status.gap.clone_from(&progress.gap);
         status.predecessors = progress.predecessors.iter().map(|it| it.0).collect();
         status.warnings.clear();
         self.node.set_archive_status(Some(status));

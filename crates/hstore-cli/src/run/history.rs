@@ -161,7 +161,7 @@ async fn of_prefix(
             render::note(context.view.format, &note);
             return Ok(Data::Nothing);
         }
-        remaining = remaining - changes.len() as u64;
+        remaining -= changes.len() as u64;
         last = first - 1;
     }
     if oldest > since.0.max(1) {

@@ -17,7 +17,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         findings.push(Problem.finding(Code::ClockDisagreement, &[], message, help));
     }
     // Every node has the same history, so one report is enough.
-    let doubts_of = |node: &NodeFacts| Vec::from_iter(node.problems_of(ProblemCode::DoubtfulTimes));
+    let doubts_of = |node: &NodeFacts| {
+        node.problems_of(ProblemCode::DoubtfulTimes)
+            .collect::<Vec<_>>()
+    };
     let doubts = facts.nodes.iter().map(doubts_of).max_by_key(Vec::len);
     for doubt in doubts.unwrap_or_default() {
         let help = "select them by revision where a time is refused; this note ends when they are \

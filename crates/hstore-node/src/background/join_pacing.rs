@@ -174,7 +174,7 @@ impl Join {
         let minimum = WRITE_RATE_MIN * (now - self.granted_at).as_secs_f64();
         let grant = (earned - self.granted).max(minimum);
         self.progress = progress;
-        self.granted = self.granted + grant;
+        self.granted += grant;
         self.granted_at = now;
         (now < self.progressed_at + GRACE).then_some((grant * self.unit) as u64)
     }

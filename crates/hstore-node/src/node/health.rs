@@ -59,11 +59,7 @@ impl Node {
             disk_handovers: disk.handovers.load(Ordering::Relaxed),
             early_elections: detector.elections.load(Ordering::Relaxed),
             leader_timeout: shared.consensus.election.leader_timeout(),
-            follower_commits: shared
-                .consensus
-                .follower
-                .follower_commits
-                .load(Ordering::Relaxed),
+            follower_commits: shared.consensus.follower.commits.load(Ordering::Relaxed),
             idempotency_usage_thousandths: shared.store().idempotency_usage_thousandths(),
         }
     }

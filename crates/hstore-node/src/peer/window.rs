@@ -188,7 +188,7 @@ mod tests {
                 idle_at = idle_at.max(now) + time;
                 receipts.push_back(idle_at + Duration::from_millis(round_trip_ms(until - now)));
                 if now >= from {
-                    used = used + time;
+                    used += time;
                     queue_max = queue_max.max(idle_at - now);
                 }
             }

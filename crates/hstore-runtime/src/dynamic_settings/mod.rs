@@ -8,6 +8,7 @@ pub mod expected;
 pub mod options;
 mod repair;
 mod retention;
+mod table;
 
 use std::time::Duration;
 
@@ -16,39 +17,15 @@ use hstore_core::settings::{
     CACHE_BYTES, HEARTBEAT_MS, NodeType, QUOTA_BYTES_MIN, SettingKey, SettingValue, is_node_name,
 };
 use hstore_node::KeepHistory;
-use hstore_term::text::nearest;
 use hstore_term::units::{format_bytes, format_duration, parse_bytes, parse_duration};
 
 pub use backup_location::{BackupLocation, S3Location};
 pub use repair::repair_config;
+pub use table::RuntimeSetting;
 
 /// Returns the name of the environment variable for a setting.
 pub fn env_var_of(setting: &str) -> String {
     format!("HSTORE_{}", setting.replace('-', "_").to_uppercase())
-}
-
-/// Parses a setting name. Fails if it is unknown or cannot be changed at runtime.
-pub fn parse_key(name: &str, startup_keys: &[&str]) -> Result<SettingKey, String> {
-    if let Some(key) = SettingKey::parse(name) {
-        return Ok(key);
-    }
-    if startup_keys.contains(&name) {
-        return Err(format!(
-            "\"{name}\" cannot be changed at runtime. Restart the node with a different --{name}"
-        ));
-    }
-    let mut all = SettingKey::ALL.map(SettingKey::as_str).to_vec();
-    all.extend(options::OPTIONS.iter().map(|option| option.name));
-    all.sort_unstable();
-    let suggestion = nearest(name, all.iter().copied());
-    let suggestion = suggestion.map_or_else(
-        || ". Available settings:".to_owned(),
-        |suggestion| format!("; did you mean \"{suggestion}\"? Available settings:"),
-    );
-    Err(format!(
-        "there is no setting \"{name}\" that can be changed at runtime{suggestion} {}",
-        all.join(", ")
-    ))
 }
 
 /// Parses the value of a runtime change.
@@ -209,13 +186,11 @@ mod tests {
 
     #[test]
     fn startup_only_and_unknown_settings_get_different_errors() {
-        assert_eq!(
-            parse_key("log-level", &["listen"]),
-            Ok(SettingKey::LogLevel)
-        );
-        let error = parse_key("listen", &["listen"]).expect_err("startup-only setting");
+        let found = RuntimeSetting::parse("log-level", &["listen"]);
+        assert_eq!(found.map(RuntimeSetting::name), Ok("log-level"));
+        let error = RuntimeSetting::parse("listen", &["listen"]).expect_err("startup-only setting");
         assert!(error.contains("--listen"), "{error}");
-        let error = parse_key("log_level", &["listen"]).expect_err("unknown setting");
+        let error = RuntimeSetting::parse("log_level", &["listen"]).expect_err("unknown setting");
         assert!(
             error.contains("did you mean \"log-level\"? Available settings:"),
             "{error}"

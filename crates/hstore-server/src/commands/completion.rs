@@ -14,14 +14,11 @@ pub(super) async fn run(shell: clap_complete::Shell) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    use hstore_core::settings::SettingKey;
-    use hstore_runtime::dynamic_settings::options::OPTIONS;
+    use hstore_runtime::dynamic_settings::RuntimeSetting;
 
     #[test]
     fn every_runtime_setting_is_completed() {
-        let mut names = SettingKey::ALL.map(SettingKey::as_str).to_vec();
-        names.extend(OPTIONS.iter().map(|option| option.name));
-        names.sort_unstable();
+        let names: Vec<_> = RuntimeSetting::all().iter().map(|it| it.name()).collect();
         assert_eq!(names, hstore_cli::completion::SETTINGS);
     }
 }

@@ -1,7 +1,8 @@
 //! The lifecycle of a server process: lock the data directory, bind the ports, bootstrap, resume or
 //! join, serve requests, and shut down.
 //!
-//! `start` orders the phases. No modules here import each other in a cycle.
+//! `entry` orders the first phases, on one path for hstore's command line and one for etcd's.
+//! `start` is their common tail. No modules here import each other in a cycle.
 //!
 //! - `plan` chooses the data directory, the settings and the cluster, and modifies nothing.
 //! - `decision` is a pure function from the resulting facts to resume, found, join, wait or form.
@@ -29,6 +30,7 @@
 mod admission;
 mod decision;
 mod directory;
+mod entry;
 mod errors;
 mod fence_file;
 mod files;

@@ -13,7 +13,7 @@ use hstore_tls::JoinToken;
 
 use super::formation_record::Listed;
 use super::progress::Progress;
-use crate::settings::Sources;
+use crate::settings::{Settings, Sources};
 
 pub(crate) struct ServeOptions {
     pub(crate) mode: StartMode,
@@ -32,6 +32,13 @@ pub(crate) struct ServeOptions {
     pub(crate) disk: Arc<dyn Disk>,
     /// Replaces TCP for outgoing peer connections. Only set for demo nodes (docs/adr/0017).
     pub(crate) peer_dialer: Option<Arc<dyn Dial>>,
+}
+
+impl ServeOptions {
+    /// Returns the configured memory limit, falling back to the system's.
+    pub(super) fn memory_bytes(&self, settings: &Settings) -> Option<u64> {
+        settings.memory_bytes.or(self.sources.memory_bytes)
+    }
 }
 
 /// The arguments of `join` that are not settings, and so are never recorded.

@@ -1,5 +1,4 @@
-//! Starts a node and its listeners. The steps are ordered so that no failure damages the data
-//! directory.
+//! Starts a node and its listeners, once either path of `entry` has given it an identity.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use tokio::time::Instant;
 use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
+use super::entry::{Entered, Entry};
 use super::errors::{resource_error, start_error};
 use super::formation::monitor::Monitor;
 use super::gate::Cause;
@@ -45,9 +45,6 @@ use crate::ports::{self, Ports};
 use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
 
-/// Maximum number of generated names to try when concurrently starting nodes pick the same one.
-const NAME_ATTEMPTS_MAX: usize = 20;
-
 pub(super) async fn start(
     options: &ServeOptions,
     registry: &Registry,
@@ -58,51 +55,33 @@ pub(super) async fn start(
     if options.background {
         detach_terminal()?;
     }
-    if let Some(start) = &options.etcd {
-        Box::pin(apply_force(options, registry, start.forces_new_cluster)).await?;
-    }
-    let (plan, preflight, lock) = Box::pin(plan_and_lock(options, registry, OsDisk::new())).await?;
-    let settings = &plan.settings;
-    let location = &plan.location;
-    let data = location.data.clone();
-    bootstrap::check_finished(&data)?;
-    configure_process(options, &plan)?;
-    let mut ports = bind(&plan, &preflight, registry)?;
-    let directory = prepare_directory(&data, options)?;
-    let decision = decide(plan.facts(&directory, options.etcd.as_ref()));
-    let decision = decision.map_err(|refusal| refusal.into_error(&data))?;
-
-    let mut record = location.record.clone().unwrap_or_default();
-    record.name.clone_from(&location.name);
-    record.client_address = ports.client.bound.to_string();
-    record.peer_address = ports.peer.bound.to_string();
-    record.detached = options.background;
-    plan.layer.save(&mut record);
-    initial_settings::note(&mut record, &plan, &directory, options.recorded)?;
-    let name_is_generated = options.sources.settings()?.name.is_none();
-    let mut admission = Admission {
+    let entry = Entry {
         options,
-        settings,
-        preflight: &preflight,
-        ports: &mut ports,
-        security: &plan.security,
-        data: &data,
-        name_is_generated,
+        registry,
         control: &control,
         supervisor,
     };
+    let entered = match &options.etcd {
+        None => Box::pin(entry.native()).await?,
+        Some(etcd) => Box::pin(entry.etcd(etcd)).await?,
+    };
+    let Entered {
+        plan,
+        lock,
+        ports,
+        mut record,
+        admitted,
+        name_is_generated,
+        initial_voters,
+    } = entered;
     let Admitted {
         identity,
         join,
         mut certificates,
         is_new,
-    } = Box::pin(admission.run(decision, &mut record)).await?;
-    if let Some(etcd) = &options.etcd {
-        member_marker::write(&data)?;
-        etcd.record_wal_dir(&data)?;
-    }
-    let initial_voters = admission.initial_voters()?;
-
+    } = admitted;
+    let location = &plan.location;
+    let data = location.data.clone();
     let settings = plan.settings;
     let security = plan.security;
     let mut member = Member {
@@ -122,7 +101,7 @@ pub(super) async fn start(
         member.peer_address.clone(),
         member.client_address.clone(),
     );
-    let mut config = node_options(config, &settings, memory_bytes(options, &settings));
+    let mut config = node_options(config, &settings, options.memory_bytes(&settings));
     config.replaced_clusters.extend(&split.predecessors);
     if record.forming {
         config.initial_voters = initial_voters.unwrap_or_default();
@@ -163,7 +142,7 @@ pub(super) async fn start(
     start_tracing(&settings, &identity, &member.name, &node);
     let context = ApiContext {
         node: node.clone(),
-        limits: settings.limits_within(memory_bytes(options, &settings)),
+        limits: settings.limits_within(options.memory_bytes(&settings)),
         lifecycle: Arc::new(control),
         data_dir: data.display().to_string(),
         settings: start_settings(&plan.layer, options, &settings),
@@ -231,167 +210,6 @@ fn undo_rename(error: CommandError, location: &NodeLocation, record: &StartRecor
     }
 }
 
-/// Returns the plan of a member with etcd's command line that has no cluster yet.
-fn formation_plan(options: &ServeOptions) -> Result<Option<StartPlan>, CommandError> {
-    if options.etcd.is_none() {
-        return Ok(None);
-    }
-    let plan = StartPlan::for_etcd(&options.sources)?;
-    let data = &plan.location.data;
-    let forms = match decide(plan.facts(&Directory::read(data)?, options.etcd.as_ref())) {
-        Err(refusal @ (Refusal::Mixed | Refusal::StrayMarker | Refusal::SeedsWithEtcdFlags)) => {
-            return Err(refusal.into_error(data));
-        }
-        decision => matches!(decision, Ok(Decision::Form(_))),
-    };
-    Ok(forms.then_some(plan))
-}
-
-/// Handles `--force-new-cluster` for a member that has a cluster.
-async fn apply_force(
-    options: &ServeOptions,
-    registry: &Registry,
-    is_forced: bool,
-) -> Result<(), CommandError> {
-    if formation_plan(options)?.is_some() {
-        return Ok(());
-    }
-    if is_forced {
-        // A recovery cannot be undone, so the start that follows it must not fail.
-        let (plan, preflight, _lock) =
-            Box::pin(plan_and_lock(options, registry, OsDisk::new())).await?;
-        bind(&plan, &preflight, registry)?;
-    }
-    let data = StartPlan::for_etcd(&options.sources)?.location.data;
-    recover::force_new_cluster(&data, is_forced).await
-}
-
-fn bind(
-    plan: &StartPlan,
-    preflight: &Preflight,
-    registry: &Registry,
-) -> Result<Ports, CommandError> {
-    let previous = plan.location.record.as_ref().and_then(|record| {
-        Some((
-            record.client_address.parse().ok()?,
-            record.peer_address.parse().ok()?,
-        ))
-    });
-    let local_nodes = other_local_nodes(registry, &plan.location.data);
-    ports::bind(&plan.settings, &preflight.hosts, previous, &local_nodes)
-}
-
-/// Returns the other local nodes, running or stopped.
-fn other_local_nodes(registry: &Registry, data: &Path) -> Vec<RunningNode> {
-    let mut others = crate::reach::registry::registered_nodes(registry);
-    others.retain(|node| !data_dir::same_dir(&node.data, data));
-    others
-}
-
-/// Plans the start and locks the data directory. If a concurrently starting process took the
-/// generated name, tries the next one.
-async fn plan_and_lock(
-    options: &ServeOptions,
-    registry: &Registry,
-    disk: OsDisk,
-) -> Result<(StartPlan, Preflight, DirectoryLock), CommandError> {
-    let cwd = data_dir::current_dir()?;
-    let mut avoid = Vec::new();
-    loop {
-        let planner = Planner {
-            mode: &options.mode,
-            join: &options.join,
-            sources: &options.sources,
-            recorded: options.recorded,
-            has_etcd_flags: options.etcd.is_some(),
-            cwd: &cwd,
-            registry,
-            avoid: &avoid,
-            may_prompt: !options.background && options.progress == Progress::Terminal,
-            progress: options.progress,
-        };
-        let (plan, forms) = match formation_plan(options)? {
-            Some(plan) => (plan, true),
-            None => (planner.plan().await?, false),
-        };
-        let is_unchanged = || {
-            if forms {
-                formation_plan(options).is_ok_and(|plan| plan.is_some())
-            } else {
-                StartRecord::read(&plan.location.data).ok().flatten() == plan.location.record
-            }
-        };
-        let preflight = Preflight::check(&plan)?;
-        let is_explicit = plan.settings.name.is_some() || plan.settings.data.is_some();
-        match disk.lock(&plan.location.data) {
-            // Another process may have used the directory between planning and locking.
-            Ok(lock) if is_unchanged() => {
-                if options.progress == Progress::Terminal && matches!(options.mode, StartMode::Join { .. }) {
-                    note_stopped_members(&cwd, registry, &plan.location.name);
-                }
-                return Ok((plan, preflight, lock));
-            }
-            Ok(_changed) if avoid.len() < NAME_ATTEMPTS_MAX => {}
-            Err(LockError::DataInUse { .. })
-                // If `start` chose a stopped node that turns out to be running, do not skip it: the
-                // next attempt would bootstrap a new cluster.
-                if !is_explicit
-                    && (plan.location.record.is_none() || options.mode != StartMode::Start)
-                    && avoid.len() < NAME_ATTEMPTS_MAX =>
-            {
-                avoid.push(plan.location.name);
-            }
-            Ok(_changed) => {
-                return Err(command_error!(DataInUse, "the data directory {} keeps being modified",
-                        plan.location.data.display()));
-            }
-            Err(error) => return Err(lock_error(&error, registry)),
-        }
-    }
-}
-
-/// Completes a reset, repairs the locked directory and classifies it.
-fn prepare_directory(data: &Path, options: &ServeOptions) -> Result<Directory, CommandError> {
-    let has_etcd_flags = options.etcd.is_some();
-    if has_etcd_flags && member_marker::needs_reset(data) {
-        member_marker::reset(data)?;
-    }
-    repair_mirrored_files(data)?;
-    let directory = Directory::read(data)?;
-    if let Directory::Member(own) | Directory::Restored(own) = &directory {
-        if has_etcd_flags {
-            member_marker::write(data)?;
-        }
-        removal::check(data, own)?;
-    }
-    Ok(directory)
-}
-
-fn repair_mirrored_files(data: &Path) -> Result<(), CommandError> {
-    for file in [
-        StartRecord::MIRRORED,
-        hstore_runtime::recovery::PREDECESSORS,
-        formation_record::FILE,
-        super::security::certificates::TRUST_FILE,
-    ] {
-        let failed = |error| CommandError::from_io(data.join(file.name).display(), &error);
-        file.repair(data).map_err(failed)?;
-    }
-    Ok(())
-}
-
-fn note_stopped_members(cwd: &Path, registry: &Registry, name: &str) {
-    let mut stopped = data_dir::stopped_members(cwd, registry);
-    stopped.retain(|other| other != name);
-    if !stopped.is_empty() {
-        output::eprint_line(format_args!(
-            "note: {} is stopped; hstore-server restart {} brings it back",
-            stopped.join(", "),
-            stopped.join(" ")
-        ));
-    }
-}
-
 fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &Node) {
     let Some(collector) = settings.otlp_endpoint.as_deref().and_then(otlp::endpoint) else {
         return;
@@ -406,37 +224,6 @@ fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &No
     }
 }
 
-fn configure_process(options: &ServeOptions, plan: &StartPlan) -> Result<(), CommandError> {
-    let settings = &plan.settings;
-    let data = &plan.location.data;
-    let file = if options.background || options.shell {
-        let path = data.join(logging::FILE);
-        let file = logging::LogFile::open(data, options.background).io_context(path.display())?;
-        Some(file)
-    } else {
-        None
-    };
-    let is_log_hidden = file.is_some();
-    settings.start_log(file);
-    if let Some(kept) = plan.layer.describe_kept().filter(|_| !options.recorded) {
-        tracing::info!("{kept}");
-        if is_log_hidden {
-            options.progress.report(&kept);
-        }
-    }
-    if hstore_runtime::owner::is_foreign(data) {
-        tracing::warn!(
-            data = %data.display(),
-            "running as root in another user's directory; run chown -R before that user starts the node"
-        );
-    }
-    abort_on_panic();
-    super::security::start_reloading(settings, &plan.security);
-    tokio::spawn(hstore_api::budget_descriptors(settings.connections_max));
-    crate::arenas::share_if_small(memory_bytes(options, settings));
-    Ok(())
-}
-
 fn start_settings(layer: &Layer, options: &ServeOptions, settings: &Settings) -> StartSettings {
     let keys = KEYS.iter().map(|key| key.name);
     let values = layer.iter().map(|(key, entry)| StartSetting {
@@ -447,14 +234,9 @@ fn start_settings(layer: &Layer, options: &ServeOptions, settings: &Settings) ->
     StartSettings::new(
         keys.collect(),
         values.collect(),
-        memory_bytes(options, settings),
+        options.memory_bytes(settings),
     )
     .with_descriptions(KEYS.iter().map(|key| (key.name, key.help)).collect())
-}
-
-/// Returns the configured memory limit, falling back to the system's.
-fn memory_bytes(options: &ServeOptions, settings: &Settings) -> Option<u64> {
-    settings.memory_bytes.or(options.sources.memory_bytes)
 }
 
 async fn start_node(

@@ -196,7 +196,7 @@ impl Pass {
         };
         let (blocks, records) = self.segment.get_or_insert_with(|| (segment.blocks(), 0));
         let Some(bytes) = blocks.next()? else {
-            self.index = self.index + 1;
+            self.index += 1;
             self.segment = None;
             return Ok(Vec::from_iter(self.packer.finish().map(|it| it.bytes)));
         };

@@ -77,7 +77,7 @@ impl Follower {
             && !self.replica.is_fenced()
             && self.election.has_leader_contact()
         {
-            self.follower_commits.fetch_add(1, Ordering::Relaxed);
+            self.commits.fetch_add(1, Ordering::Relaxed);
             let request = AppendEntriesRequest {
                 vote,
                 prev_log_id: None,

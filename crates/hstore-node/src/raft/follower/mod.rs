@@ -20,7 +20,7 @@ pub(crate) struct Follower {
     pub(super) apply: Arc<Apply>,
     pub(super) election: Arc<Election>,
     /// How often this node has committed entries before its leader told it to.
-    pub(crate) follower_commits: AtomicU64,
+    pub(crate) commits: AtomicU64,
 }
 
 impl Follower {
@@ -30,7 +30,7 @@ impl Follower {
             log: election.log.clone(),
             apply: election.apply.clone(),
             election: election.clone(),
-            follower_commits: AtomicU64::new(0),
+            commits: AtomicU64::new(0),
         }
     }
 }

@@ -202,8 +202,8 @@ fn count(index: &Index, keys: &KeyRange, at: Revision, step: usize) -> (u64, usi
     let mut next = None;
     while chunks == 0 || next.is_some() {
         let chunk = index.count(keys, next.as_ref(), at, step);
-        count = count + chunk.count;
-        chunks = chunks + 1;
+        count += chunk.count;
+        chunks += 1;
         next = chunk.next;
     }
     (count, chunks)

@@ -260,7 +260,7 @@ impl Operator<'_> {
             if self.plan.fault == Some(Fault::Abort) {
                 if abort(&node, hstore).await? {
                     program = etcd;
-                    aborted = aborted + 1;
+                    aborted += 1;
                     self.events.push(Event::Aborted(stage));
                 } else {
                     self.events.push(Event::AbortRefused(stage));

@@ -167,7 +167,7 @@ fn steps(rng: &mut StdRng, members: usize, kills_at_fence: bool) -> Vec<Step> {
         let may_lag = replaced + 2 == majority && members - replaced > majority;
         let action = if may_revert && (1..majority).contains(&replaced) && rng.random_bool(0.35) {
             may_revert = false;
-            replaced = replaced - 1;
+            replaced -= 1;
             Action::Revert(stop(rng))
         } else if may_lag && rng.random_bool(0.35) {
             replaced += 2;
