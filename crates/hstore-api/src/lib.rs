@@ -32,10 +32,7 @@ pub use clock::monitor_clock;
 pub use descriptors::budget_descriptors;
 pub use host_probe::HostProbe;
 pub use hstore_doctor::{Takeover, TakeoverPhase};
-pub use listener::{
-    Api, Listen, StandbyApi, ThreadedListener, WaitingApi, listen, serve_clients, serve_peers,
-    serve_waiting,
-};
+pub use listener::{Api, Listen, StandbyApi, ThreadedListener, WaitingApi, listen};
 pub use modes::forward::Forwarder;
 pub use modes::forward::{FutureRefusals, watch_etcd};
 pub use options::ApiConfig;

@@ -92,5 +92,5 @@ pub use status::{
     Allocation, Consistency, Header, JoinProgress, LeaderState, Lease, MemberReport, MemberStatus,
     NodeStatus, Role, StoreStatus, WatchStatus,
 };
-pub use trace::{RemoteTrace, RequestTrace, TraceTimestamps, in_current_trace, with_trace};
+pub use trace::{RemoteTrace, RequestTrace, TraceTimestamps, with_trace};
 pub use watch::{CancelReason, Delivery, Event, WatchId, WatchRefusal, WatchRequest, WatchStream};

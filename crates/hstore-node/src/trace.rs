@@ -91,17 +91,6 @@ pub async fn with_trace<T>(trace: Arc<RequestTrace>, call: impl Future<Output = 
     CURRENT_TRACE.scope(trace, call).await
 }
 
-/// Attaches the current trace, if any, to a future that will run in another task.
-pub fn in_current_trace<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
-    let trace = current();
-    async move {
-        match trace {
-            Some(trace) => with_trace(trace, future).await,
-            None => future.await,
-        }
-    }
-}
-
 /// Returns the trace of the current request, if it is traced.
 pub(crate) fn current() -> Option<Arc<RequestTrace>> {
     CURRENT_TRACE.try_with(Arc::clone).ok()
@@ -318,11 +307,6 @@ mod tests {
         });
         assert!(seen.await.is_some());
         assert!(current().is_none());
-        // A future that runs outside the scope keeps the trace.
-        let mut future = None;
-        let call = async { future = Some(in_current_trace(async { current().is_some() })) };
-        with_trace(Arc::default(), call).await;
-        assert!(future.expect("the call has run").await);
         let disabled = Timeline::default();
         disabled.applied(LogIndex(1));
         assert!(!disabled.is_enabled());

@@ -28,20 +28,18 @@ use futures::future::BoxFuture;
 use hstore_core::capacity::{self, Usage};
 use hstore_node::Node;
 use hstore_proto::hstore::v1::NodeStats;
-use hstore_runtime::peer;
 use hstore_tls::{Port, Security};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::connections::Server;
 use self::handshake::Handshaker;
-use self::incoming::incoming;
 pub use self::incoming::{Listen, ThreadedListener};
 use self::send_budget::SendBudget;
 use self::service::Service;
 pub use self::socket::listen;
 pub use self::standby::StandbyApi;
-pub use self::waiting::{WaitingApi, serve_waiting};
+pub use self::waiting::WaitingApi;
 use crate::connection_limit::{Capacity, ConnectionSlots};
 use crate::descriptors::{self, FORWARDED, PEERS_MAX};
 use crate::options::ApiConfig;
@@ -222,37 +220,5 @@ impl Api {
             ]);
         }
         all
-    }
-}
-
-/// Serves the peer protocol in plaintext, until `shutdown` is canceled and all connections have
-/// closed.
-pub fn serve_peers(
-    listener: impl Listen,
-    node: Node,
-    shutdown: CancellationToken,
-) -> impl Future<Output = ()> + Send + 'static {
-    let limit = ConnectionSlots::with_capacity(Capacity::Peers(PEERS_MAX));
-    peer::serve(incoming(listener, limit, shutdown), Arc::new(node))
-}
-
-/// Serves the client port in plaintext with at most `connections_max` concurrent connections, until
-/// `shutdown` is canceled and all connections have closed.
-pub fn serve_clients(
-    listener: impl Listen,
-    api: ApiContext,
-    connections_max: usize,
-    shutdown: CancellationToken,
-) -> impl Future<Output = ()> + Send + 'static {
-    let api = Api::new(api, ApiConfig::default(), connections_max);
-    let serving = api.serve_clients(listener, Port::Client, shutdown);
-    let background = api.run_background();
-    async move {
-        tokio::select! {
-            // Only `serving` ever completes.
-            biased;
-            () = serving => {}
-            () = background => {}
-        }
     }
 }

@@ -11,7 +11,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::Listen;
 use super::connections::Server;
 use super::handshake::Handshaker;
 use super::send_budget::SendBudget;
@@ -119,18 +118,4 @@ impl WaitingApi {
             shutdown,
         }
     }
-}
-
-/// Serves a port of a [`WaitingApi`] that forwards nothing, until `shutdown` is canceled and all
-/// connections have closed.
-pub fn serve_waiting(
-    listener: impl Listen,
-    port: Port,
-    security: Security,
-    identity: watch::Receiver<ProbeResponse>,
-    shutdown: CancellationToken,
-) -> impl Future<Output = ()> + Send + 'static {
-    let api = WaitingApi::new(security, identity);
-    api.server(port, false, shutdown)
-        .serve(listener, api.peer_limit)
 }

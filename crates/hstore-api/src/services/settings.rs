@@ -41,9 +41,7 @@ pub struct StartSetting {
 /// The settings that a node was started with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartSettings {
-    /// The names of all startup settings, including those without a value.
-    keys: Vec<&'static str>,
-    /// The names and descriptions of the startup settings.
+    /// The names and descriptions of all startup settings, including those without a value.
     pub(crate) descriptions: Vec<(&'static str, &'static str)>,
     /// The values as the user wrote them, with their origins.
     values: Vec<StartSetting>,
@@ -54,26 +52,15 @@ pub struct StartSettings {
 impl StartSettings {
     /// Captures the merged startup configuration and the memory limit.
     pub fn new(
-        keys: Vec<&'static str>,
+        descriptions: Vec<(&'static str, &'static str)>,
         values: Vec<StartSetting>,
         memory_bytes: Option<u64>,
     ) -> StartSettings {
         StartSettings {
-            keys,
+            descriptions,
             values,
             memory_bytes,
-            descriptions: Vec::new(),
         }
-    }
-
-    /// Sets the descriptions of the startup settings, each after its name.
-    #[must_use]
-    pub fn with_descriptions(
-        mut self,
-        descriptions: Vec<(&'static str, &'static str)>,
-    ) -> StartSettings {
-        self.descriptions = descriptions;
-        self
     }
 
     pub(crate) fn memory_plan(&self) -> MemoryPlan {
@@ -256,10 +243,11 @@ fn parse(
     request: ChangeSettingsRequest,
     start: &StartSettings,
 ) -> Result<(ChangeSettings, Vec<SetOption>), Status> {
+    let startup_keys: Vec<_> = start.descriptions.iter().map(|(key, _)| *key).collect();
     let mut changes = Vec::new();
     let mut options = Vec::new();
     for change in request.changes {
-        let setting = RuntimeSetting::parse(&change.key, &start.keys);
+        let setting = RuntimeSetting::parse(&change.key, &startup_keys);
         match setting.map_err(|detail| status::failure(ErrorCode::InvalidConfig, detail))? {
             RuntimeSetting::Typed(key) => changes.push(parse_change(key, change, start)?),
             RuntimeSetting::Text(option) => options.push(parse_option(option, &change, &options)?),

@@ -29,7 +29,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{TEST_TIMEOUT, delete_request, ok, put_request};
 use crate::host_probe::HostProbe;
-use crate::listener::serve_clients;
 use crate::services::context::ApiContext;
 use crate::services::lifecycle::Lifecycle;
 use crate::services::settings::StartSettings;
@@ -125,7 +124,9 @@ pub(crate) async fn world_on(
     let (context, lifecycle) = api_context_on(executors, configure).await;
     let node = context.node.clone();
     let closed = CancellationToken::new();
-    tokio::spawn(serve_clients(listener, context, CONNECTIONS_MAX, closed));
+    let api = crate::Api::new(context, crate::ApiConfig::default(), CONNECTIONS_MAX);
+    tokio::spawn(api.serve_clients(listener, hstore_tls::Port::Client, closed));
+    tokio::spawn(api.run_background());
     let channel = Endpoint::from_shared(format!("http://{address}"))
         .unwrap()
         .connect()
@@ -183,7 +184,11 @@ async fn api_context_on(
         limits: LIMITS,
         lifecycle: Arc::clone(&lifecycle) as Arc<dyn Lifecycle>,
         data_dir: "/data".to_owned(),
-        settings: StartSettings::new(vec!["listen"], Vec::new(), Some(MEMORY_BYTES)),
+        settings: StartSettings::new(
+            vec![("listen", "The client address")],
+            Vec::new(),
+            Some(MEMORY_BYTES),
+        ),
         allowed_hosts: Vec::new(),
         host_probe: HostProbe::new(
             probed_disk,

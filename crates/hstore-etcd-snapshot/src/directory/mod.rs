@@ -108,17 +108,9 @@ impl EtcdDirectory {
     /// after the commit index, as if this member had won an election.
     ///
     /// `salt` must be random. It salts the passwords that etcd 3.4 logs in plain text.
-    pub fn replay(
-        self,
-        salt: u128,
-        progress: &mut dyn FnMut(Progress),
-    ) -> Result<EtcdSnapshot, Error> {
-        Ok(self.replay_with_checksums(salt, None, progress)?.0)
-    }
-
-    /// Like [`EtcdDirectory::replay`], with the means to compare the result with other members.
+    /// The checksums let the result be compared with that of other members.
     /// The same pass writes the records to `segments`, which must be discarded after an error.
-    pub fn replay_with_checksums(
+    pub fn replay(
         mut self,
         salt: u128,
         segments: Option<&mut InitialSegments>,

@@ -34,7 +34,8 @@ fn open(path: &Path) -> Result<EtcdSnapshot, CommandError> {
     let mut progress = progress_printer();
     let snapshot = if path.is_dir() {
         EtcdDirectory::open(path, None, &mut progress)
-            .and_then(|it| it.replay(rand::random(), &mut progress))
+            .and_then(|it| it.replay(rand::random(), None, &mut progress))
+            .map(|(snapshot, _checksums)| snapshot)
     } else {
         EtcdSnapshot::open(&OsDisk::new(), path, &mut progress)
     };

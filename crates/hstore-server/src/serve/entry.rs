@@ -2,48 +2,26 @@
 //! command line, and with etcd's. The steps are ordered so that no failure damages the directory.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
-use hstore_backup::restore::timestamp;
 use hstore_client::local::{Registry, RunningNode};
-use hstore_core::error::ErrorCode;
-use hstore_core::membership::Member;
-use hstore_core::revision_gaps::restored_at;
-use hstore_node::{Identity, Node, NodeConfig};
-use hstore_runtime::data_dir::{self, NodeLocation, StartMode, lock_error, read_identity};
-use hstore_runtime::dynamic_settings::repair_config;
-use hstore_runtime::telemetry::metrics::MeteredDisk;
-use hstore_runtime::telemetry::{logging, otlp};
-use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
+use hstore_runtime::data_dir::{self, StartMode, lock_error};
+use hstore_runtime::telemetry::logging;
+use hstore_runtime::{StartRecord, abort_on_panic, bootstrap};
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_term::{CommandError, IoContext as _, command_error, output};
-use hstore_tls::Security;
-use tokio::time::Instant;
 
 use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
-use super::errors::{resource_error, start_error};
-use super::formation::monitor::Monitor;
-use super::gate::Cause;
-use super::gate::split::SplitDetector;
-use super::join::JoinHosts;
 use super::options::{EtcdStart, ServeOptions};
 use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
-use super::run::background::detach_terminal;
 use super::run::control::Control;
-use super::run::founding;
-use super::run::listeners::Listeners;
-use super::run::registration::{self, register, registry_entry};
-use super::run::server::RunningServer;
 use super::supervisor::Supervisor;
 use super::{formation_record, initial_settings, member_marker, removal};
 use crate::ports::{self, Ports};
 use crate::serve::recover;
-use crate::settings::{KEYS, Layer, Settings, Timing};
 
 /// Maximum number of generated names to try when concurrently starting nodes pick the same one.
 const NAME_ATTEMPTS_MAX: usize = 20;

@@ -1,38 +1,32 @@
 //! Starts a node and its listeners, once either path of `entry` has given it an identity.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use hstore_api::{ApiContext, HostProbe, StartSetting, StartSettings};
 use hstore_backup::restore::timestamp;
-use hstore_client::local::{Registry, RunningNode};
+use hstore_client::local::Registry;
 use hstore_core::error::ErrorCode;
 use hstore_core::membership::Member;
 use hstore_core::revision_gaps::restored_at;
 use hstore_node::{Identity, Node, NodeConfig};
-use hstore_runtime::data_dir::{self, NodeLocation, StartMode, lock_error, read_identity};
+use hstore_runtime::data_dir::{NodeLocation, read_identity};
 use hstore_runtime::dynamic_settings::repair_config;
 use hstore_runtime::telemetry::metrics::MeteredDisk;
 use hstore_runtime::telemetry::{logging, otlp};
-use hstore_runtime::{StartRecord, ThreadExecutors, abort_on_panic, bootstrap, node_env, peer};
-use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_runtime::{StartRecord, ThreadExecutors, node_env, peer};
+use hstore_term::CommandError;
 use hstore_tls::Security;
 use tokio::time::Instant;
 
-use super::admission::{Admission, Admitted};
-use super::decision::{Decision, Refusal, decide};
-use super::directory::Directory;
+use super::admission::Admitted;
 use super::entry::{Entered, Entry};
 use super::errors::{resource_error, start_error};
 use super::formation::monitor::Monitor;
 use super::gate::Cause;
 use super::gate::split::SplitDetector;
+use super::initial_settings;
 use super::join::JoinHosts;
 use super::options::ServeOptions;
-use super::plan::preflight::Preflight;
-use super::plan::{Planner, StartPlan};
-use super::progress::Progress;
 use super::run::background::detach_terminal;
 use super::run::control::Control;
 use super::run::founding;
@@ -40,9 +34,6 @@ use super::run::listeners::Listeners;
 use super::run::registration::{self, register, registry_entry};
 use super::run::server::RunningServer;
 use super::supervisor::Supervisor;
-use super::{formation_record, initial_settings, member_marker, removal};
-use crate::ports::{self, Ports};
-use crate::serve::recover;
 use crate::settings::{KEYS, Layer, Settings, Timing};
 
 pub(super) async fn start(
@@ -225,7 +216,7 @@ fn start_tracing(settings: &Settings, identity: &Identity, name: &str, node: &No
 }
 
 fn start_settings(layer: &Layer, options: &ServeOptions, settings: &Settings) -> StartSettings {
-    let keys = KEYS.iter().map(|key| key.name);
+    let keys = KEYS.iter().map(|key| (key.name, key.help));
     let values = layer.iter().map(|(key, entry)| StartSetting {
         key: key.name,
         value: entry.value.clone(),
@@ -236,7 +227,6 @@ fn start_settings(layer: &Layer, options: &ServeOptions, settings: &Settings) ->
         values.collect(),
         options.memory_bytes(settings),
     )
-    .with_descriptions(KEYS.iter().map(|key| (key.name, key.help)).collect())
 }
 
 async fn start_node(

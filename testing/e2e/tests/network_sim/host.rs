@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use hstore_api::{Api, ApiConfig, ApiContext, HostProbe, Lifecycle, StartSettings, serve_peers};
+use hstore_api::{Api, ApiConfig, ApiContext, HostProbe, Lifecycle, StartSettings};
 use hstore_core::id::{ClusterId, Incarnation, NodeId};
 use hstore_core::limits::Limits;
 use hstore_node::{Env, Identity, Node, NodeConfig, Stage, WallClock};
@@ -199,7 +199,6 @@ impl Host {
         let node = startup.start(env).await?;
         let peers = self.net.listen(self.name, PEER_PORT).await?;
         let clients = self.net.listen(self.name, CLIENT_PORT).await?;
-        tokio::spawn(serve_peers(peers, node.clone(), CancellationToken::new()));
         let context = ApiContext {
             node: node.clone(),
             limits: Limits::default(),
@@ -220,6 +219,7 @@ impl Host {
             ..ApiConfig::default()
         };
         let api = Api::new(context, config, CONNECTIONS_MAX);
+        tokio::spawn(api.serve_peers(peers, closed.clone()));
         tokio::spawn(api.serve_clients(clients, Port::Client, closed));
         tokio::spawn(api.run_background());
         self.state().node = Some(node.clone());

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use super::callers::outcome;
-use crate::serve_waiting;
+use crate::WaitingApi;
 use crate::testing::*;
 
 async fn probe(channel: &Channel) -> ProbeResponse {
@@ -141,11 +141,10 @@ async fn waiting_node_answers_only_probes() {
         let (listener, address) = bind().await;
         let (identity, published) = watch::channel(ProbeResponse::default());
         let shutdown = CancellationToken::new();
-        let serving = serve_waiting(
+        let serving = WaitingApi::new(security.clone(), published).serve(
             listener,
             port,
-            security.clone(),
-            published,
+            false,
             shutdown.clone(),
         );
         let serving = tokio::spawn(serving);

@@ -15,7 +15,7 @@ use super::{HttpReply, encode, get, read_until, send};
 use crate::testing::*;
 use crate::web::route::Route;
 use crate::web::router::TABLES;
-use crate::{Api, ApiConfig, serve_waiting};
+use crate::{Api, ApiConfig, WaitingApi};
 
 /// Sends an HTTP/1.0 request over TLS. `line` is the method and the path.
 pub(in crate::web) async fn https(
@@ -177,13 +177,7 @@ async fn forming_or_waiting_node_is_alive_but_not_ready() {
     let (_identity, published) = watch::channel(ProbeResponse::default());
     let security = Security::default();
     let never = CancellationToken::new();
-    tokio::spawn(serve_waiting(
-        listener,
-        Port::Client,
-        security,
-        published,
-        never,
-    ));
+    tokio::spawn(WaitingApi::new(security, published).serve(listener, Port::Client, false, never));
     for address in [secure.metrics_address, waiting] {
         assert_eq!(get(address, "/livez").await.status, 200);
         for path in ["/readyz", "/health"] {

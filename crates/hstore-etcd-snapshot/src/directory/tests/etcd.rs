@@ -342,7 +342,7 @@ async fn members_are_recovered_after_a_snapshot_and_after_a_restore() {
         assert_eq!((s.last_term, s.last_index, s.commit_index), (1, 2, 2));
         let original = EtcdSnapshot::open(&OsDisk::new(), &dir.path("snap/db"), &mut |_| ());
         assert_eq!(
-            keys(&restored.replay(0, &mut |_| ()).unwrap()),
+            keys(&restored.replay(0, None, &mut |_| ()).unwrap().0),
             keys(&original.unwrap())
         );
     }

@@ -176,15 +176,11 @@ impl Dir {
     }
 
     fn replay(&self) -> Result<EtcdSnapshot, Error> {
-        self.open()?.replay(0, &mut |_| ())
+        Ok(self.open()?.replay(0, None, &mut |_| ())?.0)
     }
 
     fn checksums(&self) -> crate::Checksums {
-        self.open()
-            .unwrap()
-            .replay_with_checksums(0, None, &mut |_| ())
-            .unwrap()
-            .1
+        self.open().unwrap().replay(0, None, &mut |_| ()).unwrap().1
     }
 
     fn keys(&self) -> String {
@@ -594,7 +590,7 @@ fn conversion_reports_progress_and_keeps_etcd_out() {
     let mut steps = Vec::new();
     let mut progress = |progress: crate::Progress| steps.push(progress.step);
     let directory = EtcdDirectory::open(dir.0.path(), None, &mut progress).unwrap();
-    let snapshot = directory.replay(0, &mut progress).unwrap();
+    let snapshot = directory.replay(0, None, &mut progress).unwrap().0;
     assert_eq!(steps, ["reading the WAL", "replaying the WAL"]);
     assert!(
         fs::File::open(dir.path("snap/db"))

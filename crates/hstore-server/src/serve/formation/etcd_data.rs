@@ -151,7 +151,7 @@ impl EtcdData {
             .transpose()?;
         let segments = conversion.as_mut().map(|it| &mut it.segments);
         let (snapshot, checksums) = directory
-            .replay_with_checksums(rand::random(), segments, &mut log_etcd_progress())
+            .replay(rand::random(), segments, &mut log_etcd_progress())
             .map_err(refuse)?;
         let (machine, warnings) = snapshot.machine(TokenKey(rand::random())).map_err(refuse)?;
         self.verified = Some((snapshot, machine));
