@@ -49,7 +49,10 @@ impl Glob {
         let mut retry = None;
         while offset < key.len() {
             match (self.0.get(index), retry) {
-                (Some(Token::Star), _) => (index, retry) = (index + 1, Some((index, offset + 1))),
+                (Some(Token::Star), _) => {
+                    retry = Some((index, offset + 1));
+                    index += 1;
+                }
                 (Some(token), _) if token.accepts(key[offset]) => {
                     index += 1;
                     offset += 1;

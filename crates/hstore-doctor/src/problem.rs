@@ -123,8 +123,14 @@ fn parse_0_5_0(sentence: &str) -> Option<NodeProblem> {
     SENTENCES_0_5_0.iter().find_map(|(topic, start, code)| {
         let rest = sentence.strip_prefix(topic)?;
         let (subject, rest) = rest.split_once(": ").unwrap_or((rest, ""));
+        let code = match code {
+            ProblemCode::LinkConnection if rest.contains("certificate") => {
+                ProblemCode::LinkCertificate
+            }
+            code => *code,
+        };
         rest.starts_with(start)
-            .then(|| with_remedy(*code, subject, rest))
+            .then(|| with_remedy(code, subject, rest))
     })
 }
 
@@ -223,6 +229,11 @@ mod tests {
             (
                 "faulty link to n1: large packets are lost",
                 C::LinkLossy,
+                "n1",
+            ),
+            (
+                "faulty link to n1: new connections fail (bad certificate)",
+                C::LinkCertificate,
                 "n1",
             ),
             ("stalled commit: no entries reach n1", C::CommitStalled, ""),

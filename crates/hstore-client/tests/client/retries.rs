@@ -79,7 +79,10 @@ async fn server_without_change_functions_is_reported() {
     let node = FakeNode::start(&[]);
     let error = client(&[&node], LONG).increment("k", 1).await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::Unsupported);
-    assert!(error.to_string().contains("need a newer hstore"), "{error}");
+    assert!(
+        error.to_string().contains("has no change functions"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The rules of the state machine that depend on the cluster version.
 //!
-//! A leader accepts no request below [`ClusterVersion::MINIMUM`], where all of them are in force.
+//! A node proposes no client's request below [`ClusterVersion::MINIMUM`], where all are in force.
 //! Logs and archives of earlier releases still replay under the rules of their time, because
 //! every node must reproduce their outcomes and state hashes.
 

@@ -13,7 +13,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let (name, Some(stats)) = (&node.name, node.stats()) else {
             continue;
         };
-        // A node reports a limit only once it has been near for a while.
+        // A node's own report can lag behind these numbers.
         let derived = [
             QUOTA.usage(stats.logical_bytes, stats.quota_bytes),
             OPEN_FILES.usage(stats.open_files, stats.open_files_max),

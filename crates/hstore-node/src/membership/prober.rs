@@ -37,7 +37,9 @@ impl Prober {
             Ok(report) => report.version < ClusterVersion::PREVIOUS.0,
             // The first release has no probes.
             Err(CallError::Rejected(rejection)) => rejection.code == ErrorCode::Unsupported,
-            Err(_) => false,
+            // The process has stopped, perhaps for its upgrade.
+            Err(CallError::Unreachable(_)) => false,
+            Err(CallError::Disconnected | CallError::Timeout) => return report,
         };
         self.rpc.directory().set_outdated(peer, is_outdated);
         if is_outdated {

@@ -19,7 +19,7 @@ use crate::peer::wire::{ReadIndexRequest, ReadIndexResponse, encode_report};
 use crate::peer::{Rejection, RpcRequest, RpcResponse, decode_request, encode, kind, read_frame};
 use crate::propose::serve_forwards;
 use crate::raft::ReadIndex;
-use crate::read::history;
+use crate::read::leader_client;
 use crate::repair;
 use crate::shared::Shared;
 use crate::shared::upgrade::UpgradeOp;
@@ -136,7 +136,7 @@ async fn handle_rpc(
         kind::TRANSFER => consensus.election.handle_transfer(&body).await,
         kind::HEARTBEAT => consensus.follower.handle_heartbeat(&body).await,
         kind::READ_INDEX => respond_with_read_index(shared, from, decode_request(&body)?).await,
-        kind::STATE_HASH => Box::pin(history::respond_with_hash(consensus, &body)).await,
+        kind::STATE_HASH => Box::pin(leader_client::respond_with_hash(consensus, &body)).await,
         kind::SCRUB => {
             shared.shutdown.needs_scrub.store(true, Ordering::Relaxed);
             Ok(Bytes::new())
@@ -221,7 +221,7 @@ async fn respond_with_read_index(
     };
     let history = match common {
         Some(common) => Some(
-            Box::pin(history::describe(
+            Box::pin(leader_client::describe(
                 consensus,
                 shared.peers.prober.process,
                 common.max(index),

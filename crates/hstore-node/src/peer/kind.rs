@@ -52,7 +52,7 @@ pub(crate) const TEST_DISK: u32 = 42;
 pub(crate) const RECORDS: u32 = 43;
 /// Requests the lag of each learner. Leader only.
 pub(crate) const LEARNER_LAGS: u32 = 44;
-/// Requests the state hash at an index; see `read::history`.
+/// Requests the state hash at an index; see `read::leader_client`.
 pub(crate) const STATE_HASH: u32 = 45;
 /// Asks a leader whose history is in doubt to scrub its data.
 pub(crate) const SCRUB: u32 = 46;

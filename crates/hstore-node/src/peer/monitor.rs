@@ -66,6 +66,7 @@ pub(crate) struct Report {
     /// See `membership::readiness`.
     #[prost(bool, required, tag = "33")]
     pub(crate) is_caught_up: bool,
+    /// Only the previous release reads this.
     #[prost(bool, tag = "34")]
     pub(crate) stores_stamps: bool,
     /// Absent once the window has ended.

@@ -125,10 +125,10 @@ pub(crate) struct IndexWire {
 pub(crate) struct ReadIndexRequest {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
-    /// The end of the sender's log. Absent before release 0.4.0.
+    /// The end of the sender's log.
     #[prost(uint64, optional, tag = "2")]
     pub(crate) last_index: Option<u64>,
-    /// The process whose history the sender has verified in that term; see `read::history`.
+    /// The process whose history the sender has verified in that term; see `read::leader_client`.
     #[prost(fixed64, optional, tag = "3")]
     pub(crate) verified_process: Option<u64>,
     /// The voters whose confirmations the sender collects itself; see `read::confirm`.
@@ -194,7 +194,7 @@ pub(crate) struct TermResponse {
     /// The term in which the sender follows the recipient, or 0 if it does not.
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
-    /// The leader that the sender follows. Absent before release 0.4.0.
+    /// The leader that the sender follows.
     #[prost(message, optional, tag = "2")]
     pub(crate) leader: Option<LeaderWire>,
 }

@@ -63,8 +63,8 @@ impl PendingProposal {
     /// it, and otherwise fails it with an unknown outcome.
     pub(super) fn retry_or_fail(mut self) -> Option<PendingProposal> {
         let idempotent = self.idempotent || Bug::ProposedAgainWithoutRequestId.is_enabled();
-        // If both attempts commit, the state machine recognizes the second by its request ID or
-        // idempotency key. A forwarded proposal is retried by the node of its client.
+        // If both attempts commit, the state machine recognizes the second by its request ID.
+        // A forwarded proposal is retried by the node of its client.
         if idempotent && !self.is_from_peer() {
             self.in_doubt = true;
             return Some(self);

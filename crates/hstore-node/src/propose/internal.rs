@@ -44,8 +44,10 @@ pub(crate) fn require_cluster_version(
     }
     let remedy = if version > ClusterVersion::PREVIOUS {
         "upgrade every member, and end the rollback window with hstore-server upgrade finish"
+    } else if version > ClusterVersion::MINIMUM {
+        "start every member"
     } else {
-        "upgrade every member first"
+        "start every member, or upgrade the leader"
     };
     Err(NodeError::refused(
         ErrorCode::Unsupported,

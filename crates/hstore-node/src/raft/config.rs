@@ -39,7 +39,7 @@ pub(super) fn raft_config(cluster_name: &str, timing: &Timing) -> Result<Config,
         backoff: Some("20ms 50ms 100ms 200ms ...1s".to_owned()),
         reset_backoff_on_transfer_leader: Some(true),
 
-        // `background::checkpoints` triggers snapshots and purges by bytes, and `snapshot::send`
+        // `background::checkpoints` triggers snapshots and purges by bytes, and `snapshot_sender`
         // sizes its own chunks.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

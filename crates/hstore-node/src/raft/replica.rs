@@ -7,7 +7,6 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::peer_url::is_url;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};

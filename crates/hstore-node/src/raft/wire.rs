@@ -123,7 +123,7 @@ pub(crate) struct AppendWire {
     /// frames, which follow in fragments.
     #[prost(uint32, repeated, tag = "6")]
     pub(crate) fragmented: Vec<u32>,
-    /// Set in the first append on a connection. Absent before release 0.4.0.
+    /// Set in the first append on a connection.
     #[prost(message, repeated, tag = "7")]
     pub(crate) lineage: Vec<Tenure>,
     /// If this is set, the frame only reports that the leader has synced this entry.
@@ -264,7 +264,6 @@ struct AppendResultWire {
     /// Whether the follower serves no watches, so that it may learn of commits late.
     #[prost(bool, tag = "4")]
     is_unwatched: bool,
-    /// False before release 0.4.0.
     #[prost(bool, tag = "5")]
     accepts_fragments: bool,
     /// With a conflict, samples of the follower's log that end with its last entry.
@@ -376,7 +375,6 @@ pub(crate) struct SnapshotBegin {
     membership: Bytes,
     #[prost(uint64, tag = "4")]
     pub(crate) len: u64,
-    /// Absent before release 0.4.0.
     #[prost(message, repeated, tag = "5")]
     pub(crate) lineage: Vec<Tenure>,
 }

@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::confirm::Confirmer;
-use super::history::LeaderClient;
+use super::leader_client::LeaderClient;
 use crate::error::NodeError;
 use crate::peer::{Overlap, RpcClient};
 use crate::raft::{AppliedState, Consensus, ReadIndex, StateChanges};

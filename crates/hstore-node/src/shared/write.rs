@@ -29,7 +29,9 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(Header, Outcome), NodeError> {
         let version = proposal.command.since();
-        if version.max(ClusterVersion::MINIMUM) > self.store().cluster_version() {
+        // A fenced node needs a new ID, and cannot catch up to learn the version.
+        let is_exempt = matches!(proposal.command, Command::AllocateNode { .. });
+        if version.max(ClusterVersion::MINIMUM) > self.store().cluster_version() && !is_exempt {
             // Boxed to keep the future small for the common case.
             Box::pin(self.wait_for_cluster_version(version, deadline)).await?;
         }
@@ -125,7 +127,8 @@ impl Shared {
         Err(NodeError::refused(ErrorCode::RequestTooLarge, reason))
     }
 
-    /// Waits for the minimum cluster version, which every leader commits, and briefly for `version`.
+    /// Waits briefly for `version`, and until the deadline for the minimum that a leader of this
+    /// release commits first.
     pub(crate) async fn wait_for_cluster_version(
         &self,
         version: ClusterVersion,
@@ -135,13 +138,19 @@ impl Shared {
         self.wait_for_startup(|| current() >= version, deadline)
             .await?;
         let mut applied = self.consensus.apply.applied();
-        while current() < ClusterVersion::MINIMUM {
+        // The previous release raises the version only once every member responds.
+        let has_old_leader = || {
+            let leader = self.consensus.election.leader();
+            let version = leader.and_then(|it| self.peers.monitor.version(it));
+            version.is_some_and(|it| it < ClusterVersion::SUPPORTED)
+        };
+        while current() < ClusterVersion::MINIMUM && !has_old_leader() {
             let changed = timeout_at(deadline, applied.changed()).await;
             changed
                 .or(Err(NodeError::NoQuorum))?
                 .map_err(|_closed| self.stop_error())?;
         }
-        require_cluster_version(self.store(), version)
+        require_cluster_version(self.store(), version.max(ClusterVersion::MINIMUM))
     }
 
     /// Waits briefly for something that the first leader of a new cluster logs.

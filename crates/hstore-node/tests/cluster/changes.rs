@@ -535,17 +535,11 @@ async fn start_with_unknown_learner() -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_commands_need_the_cluster_version() {
+async fn silent_learner_holds_back_only_what_needs_more_than_the_minimum_version() {
     let node = start_with_unknown_learner().await;
     run(&node, put("k", "1")).await;
-    let root = &Principal::Node;
-    let module = wat::parse_str(TRAP).unwrap().into();
-    let (changed, added, set) = tokio::join!(
-        send_all(&node, [increment(), call("f")]),
-        node.add_function(root, "f", module, deadline()),
-        node.set_option(root, "name", Some("value"), deadline()),
-    );
-    assert_eq!(changed, ["unsupported"; 2]);
-    assert_eq!(added.unwrap_err().code(), ErrorCode::Unsupported);
-    assert_eq!(set.unwrap_err().code(), ErrorCode::Unsupported);
+    assert_eq!(send_all(&node, [increment()]).await, ["2"]);
+    let version = hstore_core::version::ClusterVersion::PREVIOUS;
+    let refused = node.await_cluster_version(version, deadline()).await;
+    assert_eq!(refused.unwrap_err().code(), ErrorCode::Unsupported);
 }

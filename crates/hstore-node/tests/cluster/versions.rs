@@ -123,7 +123,8 @@ async fn old_data_accepts_writes_at_the_minimum_version_with_one_member_dead() {
 #[tokio::test(start_paused = true)]
 async fn minority_of_this_release_does_not_raise_the_version_of_an_older_majority() {
     let network = Arc::new(Network::default());
-    *network.outdated.lock().unwrap() = vec!["b", "c"];
+    // Each node takes the others for old ones.
+    *network.outdated.lock().unwrap() = vec!["a", "b", "c"];
     let hosts = first_release(&network);
     let upgraded = hosts[0].start("a").await;
     let _old = hosts[1].start("b").await;

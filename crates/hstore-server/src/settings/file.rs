@@ -92,8 +92,6 @@ pub(super) fn expand_home(
 mod tests {
     use std::fs;
 
-    use hstore_runtime::StartRecord;
-
     use super::*;
     use crate::settings::tests::flags;
 
@@ -142,16 +140,6 @@ mod tests {
     fn the_trace_ratio_may_be_a_number() {
         assert_eq!(value(b"trace-ratio = 0.25", "trace-ratio").unwrap(), "0.25");
         assert_eq!(value(b"trace-ratio = 1", "trace-ratio").unwrap(), "1");
-    }
-
-    #[test]
-    fn kubernetes_sizes_are_recorded_as_the_previous_release_reads_them() {
-        let mut record = StartRecord::default();
-        flags(&[("cache-bytes", "48Mi")])
-            .merge()
-            .unwrap()
-            .save(&mut record);
-        assert_eq!(record.settings["cache-bytes"].as_str(), Some("48MiB"));
     }
 
     #[test]

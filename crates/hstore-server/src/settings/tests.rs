@@ -298,23 +298,6 @@ fn start_record_stores_only_explicit_settings() {
     assert!(StartRecord::read(dir.path()).is_err());
 }
 
-#[test]
-fn durations_are_recorded_with_a_single_unit() {
-    for (key, text, recorded) in [
-        ("heartbeat", "1s500ms", "1500ms"),
-        ("election", "1m30s", "90s"),
-        ("stop-timeout", "0.1h", "6m"),
-        ("auto-compaction", "1.5d, 5 revisions", "36h, 5 revisions"),
-        ("name", "1h30m", "1h30m"),
-    ] {
-        let mut layer = Layer::default();
-        let mut record = StartRecord::default();
-        layer.set(Key::find(key).unwrap(), text, Origin::Flag);
-        layer.save(&mut record);
-        assert_eq!(record.settings[key].as_str(), Some(recorded));
-    }
-}
-
 /// A release refuses to start from a record with an unknown setting, but ignores an unknown table.
 #[test]
 fn record_hides_new_settings_from_the_previous_release() {

@@ -94,7 +94,7 @@ fn cases(port: u16) -> Vec<Case> {
         let silent = within(PEER_SILENCE_MAX);
         return vec![
             invalid("garbage", &[&garbage]),
-            invalid("the client protocol", &[&hello]),
+            invalid("an invalid frame of gRPC", &[&hello, &[0xff; 64]]),
             silent("nothing", &[]),
             silent("a partial peer preface", &[b"hstp"]),
             silent("a partial peer hello", &[b"hstpeer\x01\x09\0\0\0\x01"]),

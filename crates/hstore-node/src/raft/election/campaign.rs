@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use hstore_core::id::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -116,19 +115,15 @@ impl Election {
         elected.is_none_or(|(vote, at)| vote != current || at.elapsed() < limit)
     }
 
-    /// Starts an election. openraft ignores it on a node that is known to be a learner.
+    /// Starts an election after a timeout. openraft ignores it on a node that is known to be a learner.
     async fn campaign(&self) {
         // A sole voter wins as soon as its vote is on disk; a new term would only restart the wait.
         let state = self.replica.raft.server_metrics().borrow_watched().state;
         let is_winning = state == ServerState::Candidate && self.replica.is_sole_voter();
         if !is_winning && !self.replica.is_fenced() {
             // After a restart, a pre-vote would wait for the lease of the last known leader.
-            let _stopped = self
-                .replica
-                .raft
-                .trigger()
-                .elect(!self.replica.is_sole_voter())
-                .await;
+            let pre_vote = !self.replica.is_sole_voter();
+            let _stopped = self.replica.raft.trigger().elect(pre_vote).await;
         }
     }
 
@@ -225,7 +220,8 @@ impl Election {
     }
 
     /// Acts as if the leader of `vote` had transferred leadership to `to`. The target campaigns,
-    /// and any other node becomes free to vote.
+    /// and any other node becomes free to vote. This replaces a dead or silent leader. The caller
+    /// takes `vote` from `Replica::leader_vote`, which a fenced node does not have.
     pub(super) async fn assume_transfer(&self, vote: Vote, to: NodeId) {
         let request = TransferLeaderRequest::new(vote, to.0, self.replica.last_log());
         if let Err(fatal) = self.apply_transfer(request).await {
@@ -233,9 +229,10 @@ impl Election {
         }
     }
 
-    /// Starts an election without a pre-vote.
+    /// Starts the election of a restarted leader, whose poll of the voters has replaced the pre-vote.
     pub(super) async fn force_campaign(&self) {
-        if let Err(fatal) = self.replica.raft.trigger().elect(false).await {
+        let pre_vote = false;
+        if let Err(fatal) = self.replica.raft.trigger().elect(pre_vote).await {
             tracing::debug!("cannot start an election: {fatal}");
         }
     }

@@ -307,7 +307,7 @@ impl DiskHealth {
     }
 }
 
-/// `doctor` recognizes the start of the description.
+/// The `doctor` of 0.5.0 recognizes the start of the description.
 fn describe_shortage(refused: Option<Refused>, is_short: bool) -> Option<DiskProblem> {
     let detail = match refused {
         Some(Refused::Entries) => " for the leader's entries".to_owned(),

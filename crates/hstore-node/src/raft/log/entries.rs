@@ -579,8 +579,8 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn purge(&mut self, log_id: RaftLogId) -> io::Result<()> {
         let upto = core_log_id(&log_id);
-        // The store is not durable, so after a crash the state is the snapshot and the log after
-        // it. `SnapshotFiles` names a snapshot only once its file and directory are synced.
+        // The store is not durable, so after a power loss the state is the snapshot and the log
+        // after it. `SnapshotFiles` names a snapshot only once it is synced.
         let covered = self.machine.as_ref().and_then(|it| it.1.last_log_id());
         let is_covered = covered.is_some_and(|id| id.index >= upto.index);
         self.check(is_covered, "the log would be purged beyond the snapshot")?;

@@ -17,7 +17,6 @@ use hstore_core::id::{LogIndex, NodeId};
 use hstore_core::outcome::Outcome;
 use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_core::version::ClusterVersion;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use tokio::sync::RwLock;

@@ -131,13 +131,14 @@ async fn finish_rotation(
     }
     if !output.is_json() {
         output::eprint_line(FINISH_WARNING);
+        // The list is only advice, so a failure must not keep a leaked CA in force.
         let listed = members
             .submit(
                 super::certificate::list_with_current,
                 Instant::now() + limit,
             )
             .await;
-        let (all, current) = listed?.1;
+        let (all, current) = listed.map(|(_node, it)| it).unwrap_or_default();
         for own in all
             .credentials
             .chunk_by(|one, other| one.user == other.user)

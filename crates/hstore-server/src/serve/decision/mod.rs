@@ -104,6 +104,8 @@ pub(super) enum Refusal<'a> {
     SeedsWithEtcdFlags,
     /// A replica would take part in creating a cluster.
     ReplicaWouldVote,
+    /// A member of the cluster to join runs a release before the previous one.
+    OutdatedCluster,
     LostIdentity,
     Mixed,
     /// Only etcd's command line resets a node.
@@ -114,12 +116,28 @@ pub(super) enum Refusal<'a> {
 pub(super) fn decide(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
     let decision = for_directory(facts)?;
     match decision {
+        Decision::Join(_) if facts.join_cluster.is_some_and(is_outdated) => {
+            Err(Refusal::OutdatedCluster)
+        }
         _ if !facts.is_replica => Ok(decision),
         Decision::Found | Decision::Wait { .. } | Decision::Form(_) => {
             Err(Refusal::ReplicaWouldVote)
         }
         Decision::Join(_) | Decision::Resume(_) => Ok(decision),
     }
+}
+
+fn is_outdated(cluster: &ClusterView) -> bool {
+    let is_old = |version: &str| {
+        ["0.1.", "0.2.", "0.3.", "0.4."]
+            .iter()
+            .any(|it| version.starts_with(it))
+    };
+    cluster
+        .description
+        .members
+        .iter()
+        .any(|it| is_old(&it.version))
 }
 
 fn for_directory(facts: Facts<'_>) -> Result<Decision<'_>, Refusal<'_>> {
@@ -201,6 +219,13 @@ impl Refusal<'_> {
                 return command_error!(InvalidConfig, "a replica can only join a running cluster").hint(
                     "use hstore-server join --replica, or with etcd's command line, member add --learner",
                 );
+            }
+            Refusal::OutdatedCluster => {
+                return command_error!(
+                    Unsupported,
+                    "a member of the cluster runs a release before 0.5.0"
+                )
+                .hint("upgrade every member first; hstore-server list shows their versions");
             }
             Refusal::LostIdentity => {
                 return command_error!(DataCorrupt, "{dir} has lost its `identity` file")

@@ -137,6 +137,7 @@ fn decision(case: &[&str], is_replica: bool) -> String {
         Err(Refusal::SeedsWithEtcdFlags) => "refuse: seeds".to_owned(),
         Err(Refusal::LostIdentity) => "refuse: lost".to_owned(),
         Err(Refusal::ReplicaWouldVote) => "refuse: replica".to_owned(),
+        Err(Refusal::OutdatedCluster) => "refuse: outdated".to_owned(),
         Err(Refusal::Mixed) => "refuse: mixed".to_owned(),
         Err(Refusal::Reset) => "refuse: reset".to_owned(),
         Err(Refusal::StrayMarker) => "refuse: stray".to_owned(),
@@ -209,5 +210,27 @@ fn refusal_names_the_cause_and_the_remedy() {
         assert_eq!(error.code, code, "{error}");
         assert!(error.message().contains(cause), "{error}");
         assert!(error.hint_text().unwrap().contains(remedy), "{error:?}");
+    }
+}
+
+#[test]
+fn cluster_is_joined_only_if_no_member_is_older_than_the_previous_release() {
+    for (version, is_refused) in [("0.4.0 (09ed54fa)", true), ("0.5.0", false), ("", false)] {
+        let mut view = cluster("own").unwrap();
+        view.description.members.resize_with(1, Default::default);
+        version.clone_into(&mut view.description.members[0].version);
+        let decision = decide(Facts {
+            directory: &Directory::Empty(None),
+            has_etcd_flags: false,
+            is_replica: false,
+            wanted_cluster: None,
+            join_cluster: Some(&view),
+            host_cluster: None,
+            bootstrap_expect: None,
+            has_seeds: false,
+            has_join_hosts: false,
+        });
+        let found = matches!(decision, Err(Refusal::OutdatedCluster));
+        assert_eq!(found, is_refused, "{version}");
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn next_step<'a>(own: &State, peers: &'a [Peer]) -> Step<'a> {
 /// Updates `own` with the latest responses. `matches` compares its data with that of a peer.
 pub(super) fn observe(own: &mut State, peers: &[Peer], matches: impl Fn(&State) -> Option<bool>) {
     if own.is_takeover() && own.is_ready {
-        let before = std::mem::take(&mut own.etcd.compared);
+        let before = own.etcd.compared.take().unwrap_or_default();
         let mut compared = BTreeSet::new();
         let states = waiting(peers).map(|peer| &peer.state);
         for other in states.filter(|it| {
@@ -71,7 +71,7 @@ pub(super) fn observe(own: &mut State, peers: &[Peer], matches: impl Fn(&State) 
                 own.etcd.verdicts.insert(other.etcd.member, is_same);
             }
         }
-        own.etcd.compared = compared;
+        own.etcd.compared = Some(compared);
         let agreement = Agreement::new(own, peers);
         own.etcd.data.diverged = own
             .etcd
@@ -297,8 +297,10 @@ fn fence_obstacle(own: &State, peers: &[Peer]) -> Option<String> {
         .map(|peer| &peer.state.etcd)
         .chain([&own.etcd])
         .collect();
-    // A fenced member has passed this check.
-    let is_decided = logs.iter().any(|it| it.is_fenced());
+    // A fenced member has passed this check, and so has one that no longer compares.
+    let is_decided = logs
+        .iter()
+        .any(|it| it.is_fenced() || it.compared.is_none());
     agreement.doubt(&logs).filter(|_| !is_decided)
 }
 

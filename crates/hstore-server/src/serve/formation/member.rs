@@ -162,7 +162,7 @@ impl Member {
                     .collect(),
                 ..EtcdContents::default()
             },
-            compared: BTreeSet::new(),
+            compared: Some(BTreeSet::new()),
             ..EtcdLog::default()
         };
         if is_fenced(&self.data) {

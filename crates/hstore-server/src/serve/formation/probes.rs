@@ -320,7 +320,7 @@ impl Poller {
         let (node, state) = connection.probe_formation(&self.request).await?;
         *kept = Some(connection);
         let state = state.and_then(|json| serde_json::from_slice(&json).ok());
-        // An earlier release, or a node with hstore's own command line, can only be joined.
+        // A node with hstore's own command line can only be joined.
         Ok(state.or((node.cluster_id != 0).then(|| State {
             is_ready: true,
             cluster: Some(Cluster {

@@ -24,8 +24,9 @@ pub(super) struct EtcdLog {
     /// The host and port of its peer URL.
     pub(super) address: Option<String>,
     pub(super) data: EtcdContents,
-    /// The candidates whose responses it has received and compared.
-    pub(super) compared: BTreeSet<u64>,
+    /// The candidates whose responses it has received and compared. It is `None` unless the member
+    /// is waiting with the data of etcd.
+    pub(super) compared: Option<BTreeSet<u64>>,
     /// Whether each member with a common revision has the same data, by etcd's ID.
     pub(super) verdicts: BTreeMap<u64, bool>,
     /// Its revisions at `commit_index` and at the end of its log.
@@ -105,7 +106,10 @@ impl State {
 
     /// Returns whether this member has received the responses of `other`.
     pub(super) fn has_compared(&self, other: &State) -> bool {
-        self.etcd.compared.contains(&other.own.id)
+        self.etcd
+            .compared
+            .as_ref()
+            .is_none_or(|it| it.contains(&other.own.id))
     }
 
     /// Returns whether `other` is known to have a token other than this member's explicit one.
@@ -153,4 +157,15 @@ pub(super) struct Peer {
     pub(super) is_listed: bool,
     /// Whether the peer lists this node, by name and address.
     pub(super) lists_this_node: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_of_the_previous_release_without_data_of_etcd_is_understood() {
+        let log: EtcdLog = serde_json::from_str(r#"{"member":7,"compared":null}"#).unwrap();
+        assert_eq!((log.member, log.compared), (7, None));
+    }
 }

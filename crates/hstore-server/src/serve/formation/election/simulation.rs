@@ -78,7 +78,7 @@ impl World {
         host.seen.fill(None);
         host.runs_hstore = true;
         host.state.reaches_majority = false;
-        host.state.etcd.compared.clear();
+        host.state.etcd.compared = Some(BTreeSet::new());
         host.state.etcd.verdicts.clear();
         if host.barrier == Barrier::Raised {
             host.barrier = Barrier::Stored;

@@ -60,7 +60,7 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
             "disagree",
         ),
         (
-            |_, other, _| other.etcd.compared = [].into(),
+            |_, other, _| other.etcd.compared = Some([].into()),
             "1 of etcd's 3",
         ),
         (
@@ -100,7 +100,7 @@ fn member_fences_only_with_confirmed_data_and_a_peer_that_reaches_it() {
         let mut own = member(0, 3, ETCD);
         let mut other = member(1, 3, ETCD);
         let mut peers = Vec::new();
-        other.etcd.compared = [0].into();
+        other.etcd.compared = Some([0].into());
         other.etcd.verdicts = [(0, true)].into();
         other.reaches_majority = true;
         other.etcd.commit_index = 1;

@@ -1,4 +1,4 @@
-//! Verifies that a follower has its leader's history, before it uses that leader's read indexes.
+//! Obtains read indexes from the leader, once this follower has verified that it has its history.
 //!
 //! Raft assumes that equal log IDs mean equal entries. Voters that are restored from copies can
 //! elect the same leader in the same term again, and then reuse IDs. A follower therefore compares
