@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
+/// The length of the longest path of a Unix socket.
 pub const SOCKET_PATH_BYTES_MAX: usize = 103;
 
 /// macOS reports no hard limit on open files, but may reject a soft limit above its `OPEN_MAX`.
@@ -30,6 +31,7 @@ pub(crate) fn stalled() -> Duration {
     Duration::ZERO
 }
 
+/// Returns the value to which the open file limit can be raised, if there is a bound.
 pub fn open_files_ceiling() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let safe = limit.maximum.unwrap_or(u64::MAX).min(OPEN_MAX);

@@ -111,8 +111,12 @@ fn add_completions(items: &mut Items, script: &str) {
         } else {
             continue;
         };
-        if !command.contains(" help") {
-            for word in words.split_whitespace() {
+        // Only the demo itself runs the hidden commands `demo-*`, from its own executable.
+        if !command.contains(" help") && !command.contains(" demo ") {
+            for word in words
+                .split_whitespace()
+                .filter(|it| !it.starts_with("demo-"))
+            {
                 items.add(format!("{owner}: {word}"));
             }
         }
