@@ -17,7 +17,7 @@ pub(crate) struct Rules {
     pub(crate) leases_have_owners: bool,
     /// A renewal needs the permission to write the lease's keys.
     pub(crate) authorizes_renewals: bool,
-    /// The role `backup` can be granted although nobody has created it.
+    /// The role `backup` can be granted without being created first.
     pub(crate) has_backup_role: bool,
     /// A new user accepts only the certificates that are listed as its credentials.
     pub(crate) refuses_unlisted_certificates: bool,

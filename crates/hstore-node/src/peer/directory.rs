@@ -237,7 +237,7 @@ impl Directory {
         self.generation.send_modify(|count| *count += 1);
     }
 
-    /// Records what the latest probe of a peer has shown about its release.
+    /// Records whether the latest probe of a peer has shown an unsupported release.
     pub(crate) fn set_outdated(&self, node: NodeId, is_outdated: bool) {
         if !is_outdated {
             self.state.lock().outdated.remove(&node);

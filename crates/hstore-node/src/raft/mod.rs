@@ -3,9 +3,9 @@
 //!
 //! Each part owns its state, and uses only the parts before it:
 //! - `log`: the entries, the vote and the snapshots on this node's disk.
-//! - `apply`: the state machine, and what it publishes.
+//! - `apply`: the state machine, and its published state.
 //! - `replica`: the handle to openraft, with the term and the membership.
-//! - `election`: who leads, and when this node campaigns.
+//! - `election`: the current leader, and this node's campaigns.
 //! - `replication` and `follower`: the two ends of the leader's appends.
 //! - `reconfiguration`: changes of the membership.
 //!

@@ -33,7 +33,7 @@ const SESSIONS_MAX: usize = 1024;
 /// The maximum number of concurrent backups. Each retains the segments that it started with.
 pub(crate) const BACKUPS_MAX: usize = 2;
 
-/// The connections to the other members, and what is known about them.
+/// The connections to the other members, and their measured state.
 pub(crate) struct Peers {
     pub(crate) rpc: RpcClient,
     pub(crate) monitor: Monitor,
@@ -81,7 +81,7 @@ impl Writes {
     }
 }
 
-/// What a read waits for: a read index, a thread, and room for its response.
+/// The resources of reads: read indexes, threads, and memory for responses.
 pub(crate) struct Reads {
     pub(crate) queue: ReadQueue,
     pub(crate) barrier: Arc<ReadBarrier>,

@@ -1,4 +1,4 @@
-//! Decides who this node takes for the leader, and when it campaigns.
+//! Tracks the current leader, and decides when this node campaigns.
 //!
 //! `campaign` has the ordinary election. `fast_failover` and `silence` only start one earlier.
 //! Raft's voting rules decide the winner, so a wrong timer can cost availability but not safety.
