@@ -4,9 +4,10 @@ use std::io;
 use std::path::Path;
 
 use hstore_client::{Cause, Error, ErrorCode, TlsError};
+use hstore_core::error::CodedError;
 use hstore_storage::snapshot::SnapshotError;
 use hstore_storage::store::{StoreError, StoreFault};
-use hstore_term::{CommandError, Exit};
+use hstore_term::Exit;
 use serde_json::json;
 
 use crate::text::{BOLD_RED, escape, excerpt, lowercase_first, paint};
@@ -189,10 +190,10 @@ impl Failure {
     }
 }
 
-impl From<CommandError> for Failure {
-    fn from(error: CommandError) -> Failure {
-        let hint = error.hint_text().map(|hint| format!("; {hint}"));
-        Failure::with_code(error.code, format!("{error}{}", hint.unwrap_or_default()))
+impl From<CodedError> for Failure {
+    fn from(error: CodedError) -> Failure {
+        let hint = error.hint.map(|hint| format!("; {hint}"));
+        Failure::with_code(error.code, error.message + &hint.unwrap_or_default())
     }
 }
 

@@ -8,7 +8,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use hstore_core::error::ErrorCode;
+use hstore_proto::etcdserverpb::AuthenticateRequest;
+use hstore_proto::etcdserverpb::auth_client::AuthClient;
+use hstore_proto::status;
 use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 /// A user name and password.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,8 +37,31 @@ impl Credentials {
         &self.name
     }
 
-    pub(crate) fn password(&self) -> &str {
-        &self.password
+    /// Logs in, with the metadata of `envelope`. Returns `None` if authentication is disabled.
+    pub(crate) async fn log_in(
+        &self,
+        channel: &Channel,
+        envelope: Request<()>,
+    ) -> Result<Option<MetadataValue<Ascii>>, Status> {
+        let request = envelope.map(|()| AuthenticateRequest {
+            name: self.name.to_string(),
+            password: self.password.to_string(),
+        });
+        let token = match AuthClient::new(channel.clone()).authenticate(request).await {
+            Ok(response) => response.into_inner().token,
+            Err(error) if status::read(&error).code == ErrorCode::AuthNotEnabled => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let mut token: MetadataValue<Ascii> = token.parse().map_err(|_not_ascii| {
+            status::failure(
+                ErrorCode::Internal,
+                "the server returned a malformed auth token",
+            )
+        })?;
+        token.set_sensitive(true);
+        Ok(Some(token))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Manages one specific node, without the failover and retries of [`Client`](crate::Client).
 //!
-//! Every RPC has a timeout, which applies even if the node is paused.
+//! It dials and logs in as that client does. Every RPC has a timeout, which applies even if the node is paused.
 
 mod security;
 mod standby;
@@ -8,14 +8,13 @@ mod upgrade;
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use hstore_core::error::ErrorCode;
+use hstore_core::coded_error;
+use hstore_core::error::{CodedError, ErrorCode};
 use hstore_core::id::ClusterId;
-use hstore_proto::etcdserverpb::auth_client::AuthClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
-use hstore_proto::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
+use hstore_proto::etcdserverpb::{PutRequest, RangeRequest};
 use hstore_proto::grpc::health::v1::HealthCheckRequest;
 use hstore_proto::grpc::health::v1::health_client::HealthClient;
 use hstore_proto::hstore::v1;
@@ -27,17 +26,16 @@ use hstore_proto::metadata;
 use hstore_proto::status::{Origin, read};
 use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::address::Address;
 use crate::attempt_error::normalize_message;
-use crate::dial::Connector;
-use crate::error::AdminError;
-use crate::member::{MemberRef, client_urls, dial_once};
-use crate::plaintext::{NOT_HTTP2, PlaintextDial};
-use crate::tls::{Failure, Http2Dial, Tls};
-use crate::{Cause, Dial};
+use crate::member::{MemberRef, client_urls};
+use crate::plaintext::NOT_HTTP2;
+use crate::pool::Pool;
+use crate::tls::{Failure, Tls};
+use crate::{Cause, Credentials};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for inexpensive RPCs.
@@ -53,7 +51,7 @@ pub const NO_RESPONSE_HINT: &str = "check the address and the network; if the no
 /// The hint of every error about a server certificate from an unknown CA.
 pub const UNKNOWN_CA_HINT: &str = "use the CA certificate of this cluster, and check the address";
 
-type Result<T, E = AdminError> = std::result::Result<T, E>;
+type Result<T, E = CodedError> = std::result::Result<T, E>;
 
 /// A connection to one node.
 #[derive(Clone, Debug)]
@@ -76,13 +74,13 @@ impl AdminClient {
         tls: Option<&Tls>,
         time_limit: Duration,
     ) -> Result<AdminClient> {
-        let endpoint = endpoint(address, time_limit)?;
-        let dial = dialer(host, tls, false)?;
+        let mut pool = pool(address, host, tls, time_limit)?;
+        let channel = pool.channel(&pool.current().clone());
         Ok(AdminClient {
             host: host.to_owned(),
             member: MemberRef::at(host),
-            uses_tls: uses_tls(host, tls),
-            channel: endpoint.connect_with_connector_lazy(Connector::new(dial)),
+            uses_tls: !pool.is_plaintext(),
+            channel: channel.map_err(|error| CodedError::unreachable(host, error))?,
             token: None,
             rpc_timeout: time_limit,
         })
@@ -101,7 +99,7 @@ impl AdminClient {
         address: SocketAddr,
         host: &str,
         tls: Option<&Tls>,
-        user: Option<AuthenticateRequest>,
+        user: Option<Credentials>,
     ) -> Result<Self> {
         AdminClient::connect_member(&MemberRef::at(host), address, host, tls, user).await
     }
@@ -113,25 +111,24 @@ impl AdminClient {
         address: SocketAddr,
         host: &str,
         tls: Option<&Tls>,
-        user: Option<AuthenticateRequest>,
+        user: Option<Credentials>,
     ) -> Result<Self> {
-        // The endpoint's own timeout must not fire first, because its error has no type to match.
-        let endpoint = endpoint(address, 2 * CONNECT_TIMEOUT)?;
-        let dial = dialer(host, tls, user.is_some())?;
+        // The dialer's own timeout must not fire first, because its error has no type to match.
+        let mut pool = pool(address, host, tls, 2 * CONNECT_TIMEOUT)?;
+        if user.is_some() {
+            pool.carry_secrets();
+        }
         let host = host.strip_prefix("http://").unwrap_or(host);
-        let connector = match member.node {
-            Some(_) => dial_once(Some(dial)),
-            None => Connector::new(dial),
-        };
+        let (endpoint, connector) = pool
+            .route(pool.current(), member.node.is_some())
+            .map_err(|error| CodedError::unreachable(host, error))?;
         let connect = Box::pin(endpoint.connect_with_connector(connector));
         let channel = match timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(transport_error(host, &error)),
             Err(_elapsed) => {
-                return Err(AdminError {
-                    hint: Some(NO_RESPONSE_HINT.to_owned()),
-                    ..AdminError::unreachable(host, "connection timed out")
-                });
+                let error = CodedError::unreachable(host, "connection timed out");
+                return Err(error.hint(NO_RESPONSE_HINT));
             }
         };
         let mut client = AdminClient {
@@ -140,7 +137,7 @@ impl AdminClient {
             token: None,
             rpc_timeout: RPC_TIMEOUT,
             member: member.clone(),
-            uses_tls: uses_tls(host, tls),
+            uses_tls: !pool.is_plaintext(),
         };
         if let Some(user) = user {
             client.token = client.login(user).await?;
@@ -165,16 +162,12 @@ impl AdminClient {
         MemberRef::all(view, &self.host, urls.await)
     }
 
-    async fn login(&self, user: AuthenticateRequest) -> Result<Option<AsciiMetadataValue>> {
-        let mut auth = AuthClient::new(self.channel.clone());
-        let call = auth.authenticate(self.timed(user, self.rpc_timeout));
-        match self.call(call).await {
-            Ok(response) => Ok(response.token.parse().ok()),
-            Err(error) => match error.code {
-                // Authentication is disabled, or the node is too old to support it.
-                ErrorCode::AuthNotEnabled | ErrorCode::Unsupported => Ok(None),
-                _ => Err(error),
-            },
+    async fn login(&self, user: Credentials) -> Result<Option<AsciiMetadataValue>> {
+        let login = user.log_in(&self.channel, self.timed((), self.rpc_timeout));
+        match self.within(self.rpc_timeout, login).await {
+            // A peer port has no logins.
+            Err(error) if error.code == ErrorCode::Unsupported => Ok(None),
+            result => result,
         }
     }
 
@@ -182,7 +175,7 @@ impl AdminClient {
     pub async fn describe(&self) -> Result<v1::ClusterDescription> {
         let mut stream = self.descriptions(false).await?;
         let first = self.within(self.rpc_timeout, stream.message()).await?;
-        first.ok_or_else(|| AdminError::unreachable(&self.host, "empty response stream"))
+        first.ok_or_else(|| CodedError::unreachable(&self.host, "empty response stream"))
     }
 
     /// Streams the node's view of the cluster: first the current one, then one per change.
@@ -323,7 +316,7 @@ impl AdminClient {
     }
 
     /// Converts the status of a failed RPC or response stream.
-    pub fn status_error(&self, status: &Status) -> AdminError {
+    pub fn status_error(&self, status: &Status) -> CodedError {
         let failure = read(status);
         let host = &self.host;
         let (message, hint) = match (failure.origin, failure.detail.rsplit_once(". ")) {
@@ -335,10 +328,9 @@ impl AdminClient {
             (_, Some((cause, remedy))) => (format!("{host}: {cause}"), Some(remedy)),
             (_, None) => (format!("{host}: {}", failure.detail), None),
         };
-        AdminError {
-            code: failure.code,
-            message,
+        CodedError {
             hint: hint.map(str::to_owned),
+            ..CodedError::new(failure.code, message)
         }
     }
 
@@ -353,8 +345,7 @@ impl AdminClient {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.member.attach(request.metadata_mut());
-        if let Some(mut token) = self.token.clone() {
-            token.set_sensitive(true);
+        if let Some(token) = self.token.clone() {
             request.metadata_mut().insert(metadata::TOKEN, token);
         }
         request
@@ -385,68 +376,62 @@ impl AdminClient {
         match timeout(time_limit, call).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) if !is_timeout(&status) => Err(self.status_error(&status)),
-            _ => Err(AdminError {
-                code: ErrorCode::Timeout,
-                message: format!("{} did not respond within {time_limit:.1?}", self.host),
-                hint: Some(NO_RESPONSE_HINT.to_owned()),
-            }),
+            _ => {
+                let host = &self.host;
+                let error = coded_error!(Timeout, "{host} did not respond within {time_limit:.1?}");
+                Err(error.hint(NO_RESPONSE_HINT))
+            }
         }
     }
 }
 
-fn endpoint(address: SocketAddr, connect_timeout: Duration) -> Result<Endpoint> {
-    // The zero keeps an IPv6 zone that begins with 25 from being read as an escaped `%`.
-    let endpoint = Endpoint::from_shared(format!("http://{address}").replace('%', "%0"))
-        .and_then(|endpoint| {
-            endpoint.user_agent(concat!("hstore-admin/", env!("CARGO_PKG_VERSION")))
-        })
-        .map_err(|error| AdminError::unreachable(&address.to_string(), error))?;
-    Ok(endpoint.connect_timeout(connect_timeout).tcp_nodelay(true))
-}
-
-fn uses_tls(host: &str, tls: Option<&Tls>) -> bool {
-    tls.is_some() || host.starts_with("https://")
-}
-
-fn dialer(host: &str, tls: Option<&Tls>, carries_secrets: bool) -> Result<Arc<dyn Dial>> {
-    if !uses_tls(host, tls) {
-        return Ok(Arc::new(PlaintextDial {
-            carries_secrets,
-            is_explicit: host.starts_with("http://"),
-            ..PlaintextDial::default()
-        }));
+/// Returns a pool with only `address`, to which `host` has resolved.
+fn pool(
+    address: SocketAddr,
+    host: &str,
+    tls: Option<&Tls>,
+    connect_timeout: Duration,
+) -> Result<Pool> {
+    let mut address = Address::from(address);
+    if host.starts_with("http://") {
+        address = address.or_plaintext();
     }
+    let mut pool = Pool::new(vec![address]).expect("there is an address");
     let tls = match tls {
-        Some(tls) => tls.clone(),
-        None => Tls::from_pem(None, None).map_err(|error| AdminError {
-            code: error.code(),
-            message: format!("{host}: {error}"),
-            hint: error.hint().map(str::to_owned),
-        })?,
+        None if host.starts_with("https://") => {
+            Some(Tls::from_pem(None, None).map_err(|error| CodedError {
+                hint: error.hint().map(str::to_owned),
+                ..CodedError::new(error.code(), format!("{host}: {error}"))
+            })?)
+        }
+        tls => tls.cloned(),
     };
-    let parsed = host.parse::<Address>();
-    let tls = tls.or_server_name(parsed.as_ref().map_or(host, Address::server_name));
-    Ok(Arc::new(Http2Dial::new(tls)))
+    if let Some(tls) = tls {
+        let parsed = host.parse::<Address>();
+        pool =
+            pool.with_tls(tls.or_server_name(parsed.as_ref().map_or(host, Address::server_name)));
+    }
+    pool.connect_timeout = connect_timeout;
+    Ok(pool)
 }
 
 /// Converts a transport error, which may be a TLS failure.
-fn transport_error(host: &str, error: &(dyn Error + 'static)) -> AdminError {
+fn transport_error(host: &str, error: &(dyn Error + 'static)) -> CodedError {
     let cause = root_cause(error);
     let reason = cause.downcast_ref().and_then(h2::Error::reason);
     match Failure::find(error) {
-        Some(failure) => AdminError {
-            code: failure.code,
-            message: format!("{host}: {}", failure.cause),
-            hint: Some(match failure.kind {
+        Some(failure) => {
+            let hint = match failure.kind {
                 Cause::UnknownCa => UNKNOWN_CA_HINT.to_owned(),
                 _ => normalize_message(failure.remedy),
-            }),
-        },
+            };
+            CodedError::new(failure.code, format!("{host}: {}", failure.cause)).hint(hint)
+        }
         // h2 reads the start of an HTTP/1 status line as the length of a frame.
         None if reason == Some(h2::Reason::FRAME_SIZE_ERROR) => {
-            AdminError::unreachable(host, NOT_HTTP2)
+            CodedError::unreachable(host, NOT_HTTP2)
         }
-        None => AdminError::unreachable(host, cause.to_string()),
+        None => CodedError::unreachable(host, cause.to_string()),
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Pool {
     carries_secrets: bool,
     /// Whether the operating system resolves host names.
     pub(crate) uses_system_resolver: bool,
-    connect_timeout: Duration,
+    pub(crate) connect_timeout: Duration,
     /// Index of the node that requests try first.
     current: usize,
     /// Whether that node has responded since it became the current one.
@@ -214,6 +214,16 @@ impl Pool {
         address: &Address,
         connects_once: bool,
     ) -> Result<Channel, Error> {
+        let (endpoint, connector) = self.route(address, connects_once)?;
+        Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    /// Returns what tonic needs to connect to a node.
+    pub(crate) fn route(
+        &self,
+        address: &Address,
+        connects_once: bool,
+    ) -> Result<(Endpoint, Connector), Error> {
         if self.dial.is_none() && address.uses_tls() == Some(true) {
             return Err(Error::InvalidAddress {
                 text: format!("https://{address}"),
@@ -242,14 +252,13 @@ impl Pool {
                 carries_secrets: self.carries_secrets,
                 is_explicit: self.is_explicit || address.uses_tls() == Some(false),
             });
-            return Ok(endpoint.connect_with_connector_lazy(connector(dial)));
+            return Ok((endpoint, connector(dial)));
         };
         let mut connector = connector(dial);
         if self.uses_system_resolver {
             connector = connector.after_lookup(address);
         }
-        let endpoint = endpoint.connect_timeout(self.connect_timeout);
-        Ok(endpoint.connect_with_connector_lazy(connector))
+        Ok((endpoint.connect_timeout(self.connect_timeout), connector))
     }
 
     /// Like [`Pool::set_discovered`], but keeps the addresses that are known.

@@ -7,6 +7,8 @@
 
 use std::fmt;
 
+pub use crate::coded_error::{CodedError, IoContext};
+
 macro_rules! codes {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $http:literal, $grpc:literal, $retry:literal, $safe:literal;)*) => {
         /// A stable error code.
@@ -204,6 +206,20 @@ codes! {
     UserExists = "user_exists", 409, 9, false, true;
     /// The user does not exist.
     UserNotFound = "user_not_found", 404, 9, false, true;
+}
+
+impl ErrorCode {
+    /// Returns whether the caller's credentials or permissions are the cause.
+    pub fn is_denial(self) -> bool {
+        matches!(
+            self,
+            ErrorCode::AuthFailed
+                | ErrorCode::AuthRevisionOld
+                | ErrorCode::InvalidAuthToken
+                | ErrorCode::PermissionDenied
+                | ErrorCode::UserEmpty
+        )
+    }
 }
 
 impl fmt::Display for ErrorCode {

@@ -10,6 +10,7 @@ pub mod capacity;
 pub mod change;
 pub mod clock_history;
 pub mod codec;
+mod coded_error;
 pub mod command;
 pub mod concurrency;
 pub mod error;

@@ -15,8 +15,9 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_net::platform::executable;
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 
 use crate::platform::is_from_parent;
 

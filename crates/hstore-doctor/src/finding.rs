@@ -4,8 +4,6 @@
 //! - The meaning of a code never changes.
 //! - Every code is documented in `docs/reference/doctor.md`, which a test enforces.
 
-use hstore_term::Exit;
-
 /// The severity of a finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -24,15 +22,6 @@ impl Severity {
             Severity::Note => "note",
             Severity::Problem => "problem",
             Severity::Outage => "outage",
-        }
-    }
-
-    /// Returns the exit code to use if this is the highest severity found.
-    pub fn exit(self) -> Exit {
-        match self {
-            Severity::Note => Exit::Ok,
-            Severity::Problem => Exit::Failure,
-            Severity::Outage => Exit::Unavailable,
         }
     }
 }

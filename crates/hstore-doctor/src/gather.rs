@@ -10,7 +10,7 @@ use hstore_client::local::RunningNode;
 use hstore_client::tcp::Tcp;
 use hstore_client::v1::{ClusterDescription, ExamineResponse, ProbeResponse};
 use hstore_client::{Address, Client, Error, ErrorCode, MemberRef, health};
-use hstore_term::{Exit, platform};
+use hstore_term::platform;
 use tokio::time::{Instant, timeout};
 
 use super::checks::validity_problem;
@@ -30,8 +30,7 @@ const RTT_SAMPLES: usize = 5;
 /// comes from a faulty node, and becomes a finding.
 pub fn is_caller_error(error: &Error) -> bool {
     validity_problem(error).is_none()
-        && (error.code() == ErrorCode::TlsFailed
-            || Exit::from_code(error.code()) == Exit::Permission)
+        && (error.code() == ErrorCode::TlsFailed || error.code().is_denial())
 }
 
 /// Probes the members of `cluster`, which is the view of the client's current node, or else the
@@ -370,7 +369,7 @@ fn examination(response: Result<ExamineResponse, Error>) -> Examination {
         Ok(response) => Examination::Completed(Box::new(response)),
         Err(error) => match error.code() {
             ErrorCode::Unsupported => Examination::Unsupported,
-            code if Exit::from_code(code) == Exit::Permission => Examination::Denied,
+            code if code.is_denial() => Examination::Denied,
             _ => Examination::Failed(error.to_string()),
         },
     }

@@ -6,8 +6,9 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use age::{DecryptError, Decryptor, x25519};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_term::decode::Decoder;
-use hstore_term::{CommandError, command_error};
 use zeroize::Zeroizing;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -29,7 +30,7 @@ pub struct Identities(Vec<x25519::Identity>);
 
 impl Identities {
     /// Reads files that `age-keygen` wrote. Each may hold several keys.
-    pub fn read(paths: &[PathBuf]) -> Result<Identities, CommandError> {
+    pub fn read(paths: &[PathBuf]) -> Result<Identities, CodedError> {
         let files = paths.iter().map(|path| read_file(path));
         Ok(Identities(files.collect::<Result<Vec<_>, _>>()?.concat()))
     }
@@ -42,16 +43,16 @@ impl Identities {
         name: &dyn Display,
         input: &mut dyn Read,
         output: &mut dyn Write,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), CodedError> {
         if self.0.is_empty() {
-            return Err(command_error!(AuthFailed, "{name} is encrypted").hint(
+            return Err(coded_error!(AuthFailed, "{name} is encrypted").hint(
                 "pass --identity FILE with the private key of one of its backup-recipients",
             ));
         }
-        let damaged = || command_error!(DataCorrupt, "{name} is damaged or truncated");
+        let damaged = || coded_error!(DataCorrupt, "{name} is damaged or truncated");
         let read_error = |error: io::Error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => damaged(),
-            _ => command_error!(FileUnusable, "cannot read {name}: {error}"),
+            _ => coded_error!(FileUnusable, "cannot read {name}: {error}"),
         };
         let mut start = Vec::new();
         input
@@ -74,36 +75,36 @@ impl Identities {
             }
             let written = output.write_all(&buffer[..len]);
             written.map_err(|error| {
-                CommandError::from_io(format!("the decrypted copy of {name}"), &error)
+                CodedError::from_io(format!("the decrypted copy of {name}"), &error)
                     .hint("set TMPDIR to a directory with room for it")
             })?;
         }
     }
 
-    fn wrong_key(&self, name: &dyn Display) -> CommandError {
+    fn wrong_key(&self, name: &dyn Display) -> CodedError {
         let keys = self.0.iter().map(|key| key.to_public().to_string());
         let keys = keys.collect::<Vec<_>>().join(" or ");
-        command_error!(AuthFailed, "{name} is not encrypted to {keys}").hint(
+        coded_error!(AuthFailed, "{name} is not encrypted to {keys}").hint(
             "pass --identity with a key that was in backup-recipients when it was written; the \
              flag can be repeated",
         )
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<x25519::Identity>, CommandError> {
+fn read_file(path: &Path) -> Result<Vec<x25519::Identity>, CodedError> {
     if path
         .to_string_lossy()
         .to_ascii_uppercase()
         .contains("AGE-SECRET-KEY-1")
     {
-        let error = command_error!(
+        let error = coded_error!(
             InvalidArgument,
             "--identity takes a file, not the key itself"
         );
         return Err(error.hint("write the key to a file, and remove it from the shell's history"));
     }
     let unusable = |reason: &dyn Display| {
-        command_error!(
+        coded_error!(
             FileUnusable,
             "cannot use {} as an identity: {reason}",
             path.display()

@@ -4,9 +4,11 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_storage::disk::{Disk as _, File, OpenMode};
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, IoContext as _, command_error};
 
 use crate::decrypt::{Identities, is_encrypted};
 
@@ -14,7 +16,7 @@ use crate::decrypt::{Identities, is_encrypted};
 const ARMOR: &[u8] = b"-----BEGIN AGE ENCRYPTED";
 
 /// Creates a file in `dir` that has no name, so that a killed process leaves nothing behind.
-pub fn unnamed_file(dir: &Path) -> Result<Arc<dyn File>, CommandError> {
+pub fn unnamed_file(dir: &Path) -> Result<Arc<dyn File>, CodedError> {
     let own = tempfile::tempdir_in(dir).io_context(dir.display())?;
     let file = OsDisk::new().open(&own.path().join("snapshot"), OpenMode::CreateNew);
     file.io_context(dir.display())
@@ -23,14 +25,14 @@ pub fn unnamed_file(dir: &Path) -> Result<Arc<dyn File>, CommandError> {
 impl Identities {
     /// Returns `file` itself if it is not encrypted, or else a decrypted copy in the temporary
     /// directory. Errors call it `name`.
-    pub fn open(&self, name: &Path, file: Arc<dyn File>) -> Result<Arc<dyn File>, CommandError> {
+    pub fn open(&self, name: &Path, file: Arc<dyn File>) -> Result<Arc<dyn File>, CodedError> {
         let mut start = [0; 32];
         // The caller reports a file that cannot be read.
         let read = file.read_at(0, &mut start);
         if start.starts_with(ARMOR) {
             let name = name.display();
             return Err(
-                command_error!(FileUnusable, "{name} was encrypted with age --armor")
+                coded_error!(FileUnusable, "{name} was encrypted with age --armor")
                     .hint("hstore reads only age's binary format; run age --decrypt on it first"),
             );
         }

@@ -2,12 +2,13 @@
 
 use age::secrecy::ExposeSecret as _;
 use bech32::ToBase32 as _;
-use hstore_term::{CommandError, ErrorCode};
+use hstore_core::error::CodedError;
+use hstore_core::error::ErrorCode;
 
 use super::decrypt::is_encrypted;
 use super::*;
 
-fn read_identities(text: &[u8]) -> Result<Identities, CommandError> {
+fn read_identities(text: &[u8]) -> Result<Identities, CodedError> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
     Identities::read(&[file.path().to_owned()])
@@ -25,7 +26,7 @@ fn key_pair() -> (String, Identities) {
     )
 }
 
-fn decrypt(identities: &Identities, mut file: &[u8]) -> Result<Vec<u8>, CommandError> {
+fn decrypt(identities: &Identities, mut file: &[u8]) -> Result<Vec<u8>, CodedError> {
     let mut plaintext = Vec::new();
     identities.decrypt(&"f", &mut file, &mut plaintext)?;
     Ok(plaintext)
@@ -62,14 +63,12 @@ fn missing_key_wrong_key_and_damage_are_told_apart() {
         .unwrap()
         .encrypt(&vec![1; 70_000]);
     assert_eq!(
-        decrypt(&Identities::default(), &file)
-            .unwrap_err()
-            .message(),
+        decrypt(&Identities::default(), &file).unwrap_err().message,
         "f is encrypted"
     );
     let wrong = decrypt(&other, &file).unwrap_err();
     assert_eq!(
-        wrong.message(),
+        wrong.message,
         format!("f is not encrypted to {other_public}")
     );
     let mut flipped = file.clone();
@@ -112,7 +111,7 @@ fn invalid_keys_are_rejected_without_being_repeated() {
         (b"# a comment\rhunter2", "line 2"),
     ] {
         let error = read_identities(text).unwrap_err();
-        assert!(error.message().contains(reason) && !error.message().contains("hunter2"));
+        assert!(error.message.contains(reason) && !error.message.contains("hunter2"));
     }
 }
 
@@ -122,5 +121,5 @@ fn armored_file_is_refused_with_its_cause() {
     file.write_at(0, b"-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n")
         .unwrap();
     let error = key_pair().1.open("f".as_ref(), file).err().unwrap();
-    assert_eq!(error.message(), "f was encrypted with age --armor");
+    assert_eq!(error.message, "f was encrypted with age --armor");
 }

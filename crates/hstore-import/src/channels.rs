@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_net::dial::Connector;
 use hstore_net::tls::Tls;
-use hstore_term::{CommandError, command_error};
 use tonic::transport::{Channel, Endpoint};
 
 use super::endpoint::{CONNECT_TIMEOUT, EtcdEndpoint};
@@ -28,12 +29,9 @@ impl Channels {
         endpoints: &[EtcdEndpoint],
         tls: Option<&Tls>,
         has_user: bool,
-    ) -> Result<Channels, CommandError> {
+    ) -> Result<Channels, CodedError> {
         if endpoints.is_empty() {
-            return Err(command_error!(
-                InvalidArgument,
-                "no etcd endpoint specified"
-            ));
+            return Err(coded_error!(InvalidArgument, "no etcd endpoint specified"));
         }
         let channels = endpoints
             .iter()
@@ -63,10 +61,10 @@ fn channel(
     source: &EtcdEndpoint,
     tls: Option<&Tls>,
     has_user: bool,
-) -> Result<Channel, CommandError> {
+) -> Result<Channel, CodedError> {
     let parse = |uri: String| {
         Endpoint::from_shared(uri).map_err(|error| {
-            command_error!(InvalidArgument, "invalid etcd endpoint `{source}`: {error}")
+            coded_error!(InvalidArgument, "invalid etcd endpoint `{source}`: {error}")
         })
     };
     // tonic dials without TLS, but a proxy may check the scheme of each request.

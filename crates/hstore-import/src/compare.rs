@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use hstore_core::auth::Principal;
+use hstore_core::coded_error;
 use hstore_core::command::Command;
+use hstore_core::error::CodedError;
 use hstore_core::id::Revision;
 use hstore_core::key::KeyRange;
 use hstore_core::record::Record;
 use hstore_node::Consistency;
 use hstore_proto::mvccpb::KeyValue;
 use hstore_storage::store::PageRequest;
-use hstore_term::{CommandError, command_error};
 use tokio::time::Instant;
 
 use super::initial_snapshot;
@@ -31,7 +32,7 @@ pub(super) async fn compare(
     target: &ImportNode,
     revision: i64,
     progress: &mut ImportProgress,
-) -> Result<u64, CommandError> {
+) -> Result<u64, CodedError> {
     let mut source = etcd.pages(revision);
     let mut local = LocalCursor {
         target,
@@ -77,7 +78,7 @@ pub(super) async fn compare(
     if different == 0 {
         return Ok(same);
     }
-    Err(command_error!(
+    Err(coded_error!(
         DataCorrupt,
         "etcd and hstore differ in {different} keys at revision {revision}: {}",
         shown.join(", ")
@@ -103,7 +104,7 @@ struct LocalCursor<'a> {
 }
 
 impl LocalCursor<'_> {
-    async fn peek(&mut self) -> Result<Option<&Record>, CommandError> {
+    async fn peek(&mut self) -> Result<Option<&Record>, CodedError> {
         if self.buffer.is_empty()
             && let Some(from) = self.next.take()
         {
@@ -122,9 +123,9 @@ impl LocalCursor<'_> {
                 .page(request, Consistency::Serializable, deadline);
             let (_header, page) = read
                 .await
-                .map_err(|error| CommandError::new(error.code(), error.to_string()))?;
+                .map_err(|error| CodedError::new(error.code(), error.to_string()))?;
             let page =
-                page.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
+                page.map_err(|refusal| CodedError::new(refusal.code(), refusal.to_string()))?;
             self.next = page
                 .records
                 .last()
@@ -138,10 +139,7 @@ impl LocalCursor<'_> {
 
 /// Gives every lease at least its remaining TTL in etcd, and revokes empty leases that etcd no
 /// longer has. No key is deleted, so the revision does not change. Returns the number of leases.
-pub(super) async fn reconcile_leases(
-    etcd: &Etcd,
-    target: &ImportNode,
-) -> Result<u64, CommandError> {
+pub(super) async fn reconcile_leases(etcd: &Etcd, target: &ImportNode) -> Result<u64, CodedError> {
     let source: BTreeMap<i64, _> = initial_snapshot::fetch_leases(etcd)
         .await?
         .into_iter()
@@ -177,14 +175,14 @@ pub(super) async fn reconcile_leases(
 }
 
 /// Returns a local lease's remaining TTL in seconds and its number of keys.
-async fn lease_status(target: &ImportNode, id: i64) -> Result<Option<(i64, usize)>, CommandError> {
+async fn lease_status(target: &ImportNode, id: i64) -> Result<Option<(i64, usize)>, CodedError> {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let response = target
         .node
         .lease(&Principal::Node, id, true, deadline)
         .await;
     let (_header, lease) =
-        response.map_err(|error| CommandError::new(error.code(), error.to_string()))?;
+        response.map_err(|error| CodedError::new(error.code(), error.to_string()))?;
     Ok(lease.map(|lease| {
         let remaining_secs = i64::try_from(lease.remaining.as_secs()).unwrap_or(i64::MAX);
         (remaining_secs, lease.keys.len())

@@ -5,10 +5,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_net::address::Address;
 use hstore_net::plaintext::PlaintextDial;
 use hstore_net::tcp::Tcp;
-use hstore_term::{CommandError, command_error};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -20,9 +21,9 @@ pub(super) struct EtcdEndpoint {
 
 impl EtcdEndpoint {
     /// Parses an endpoint. Without a scheme, it uses TLS if `has_tls_files` is set.
-    pub(super) fn parse(text: &str, has_tls_files: bool) -> Result<EtcdEndpoint, CommandError> {
+    pub(super) fn parse(text: &str, has_tls_files: bool) -> Result<EtcdEndpoint, CodedError> {
         let address: Address = text.parse().map_err(|error: hstore_net::error::Error| {
-            command_error!(InvalidArgument, "invalid etcd endpoint: {error}")
+            coded_error!(InvalidArgument, "invalid etcd endpoint: {error}")
         })?;
         Ok(EtcdEndpoint {
             is_encrypted: address.uses_tls().unwrap_or(has_tls_files),

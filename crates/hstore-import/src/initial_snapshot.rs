@@ -11,6 +11,8 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::{LeaseTime, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::outcome::LeaseState;
@@ -18,7 +20,6 @@ use hstore_core::record::{Meta, Record};
 use hstore_proto::mvccpb::KeyValue;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster, StoreFault};
-use hstore_term::{CommandError, command_error};
 
 use super::progress::ImportProgress;
 use super::source::{Etcd, SourceLease};
@@ -36,7 +37,7 @@ pub(super) async fn write(
     initial: &NewCluster,
     revision: i64,
     progress: &mut ImportProgress,
-) -> Result<u64, CommandError> {
+) -> Result<u64, CodedError> {
     // Leases are listed after `revision` was chosen. If one is gone by now, a later revision
     // deletes its keys.
     let leases = fetch_leases(etcd).await?;
@@ -50,14 +51,14 @@ pub(super) async fn write(
     });
     let machine =
         Machine::from_import(Revision(revision), LeaseTime(0), alive).ok_or_else(|| {
-            command_error!(
+            coded_error!(
                 TooManyLeases,
                 "{} has {} leases, which exceeds the limit",
                 etcd.name,
                 leases.len()
             )
         })?;
-    let spill_error = |error| CommandError::from_io(builder.data.display(), &error);
+    let spill_error = |error| CodedError::from_io(builder.data.display(), &error);
     let mut spill = SpillFile::create_in(&builder.data).map_err(spill_error)?;
     let mut pages = etcd.pages(revision);
     while let Some(page) = pages.next().await? {
@@ -69,7 +70,7 @@ pub(super) async fn write(
     let keys = spill.index.len() as u64;
     tokio::task::block_in_place(|| {
         let store_error = |fault: StoreFault| {
-            CommandError::new(fault.code(), format!("{}: {fault}", builder.data.display()))
+            CodedError::new(fault.code(), format!("{}: {fault}", builder.data.display()))
         };
         let (file, index) = spill.into_sorted().map_err(spill_error)?;
         let disk = builder.disk();
@@ -88,7 +89,7 @@ pub(super) async fn write(
 }
 
 /// Returns all unexpired leases in etcd.
-pub(super) async fn fetch_leases(etcd: &Etcd) -> Result<Vec<SourceLease>, CommandError> {
+pub(super) async fn fetch_leases(etcd: &Etcd) -> Result<Vec<SourceLease>, CodedError> {
     let ids = etcd.leases().await?;
     let requests = stream::iter(ids).map(|id| async move { etcd.lease(id).await });
     let responses: Vec<Option<SourceLease>> = requests.buffered(LOOKUPS_MAX).try_collect().await?;

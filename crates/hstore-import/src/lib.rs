@@ -23,12 +23,13 @@ mod tls;
 
 use std::time::Duration;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
 use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
-use hstore_term::{CommandError, command_error};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -80,16 +81,16 @@ pub async fn run(
     options: &DataDirOptions,
     cutover: Cutover,
     disable_auth: bool,
-) -> Result<(DataDirBuilder, ImportSummary), CommandError> {
+) -> Result<(DataDirBuilder, ImportSummary), CodedError> {
     let mut stop = signal(SignalKind::interrupt())
-        .map_err(|error| command_error!(Internal, "cannot handle SIGINT: {error}"))?;
+        .map_err(|error| coded_error!(Internal, "cannot handle SIGINT: {error}"))?;
     let mut progress = ImportProgress::new();
     let connect = async {
         let etcd = Etcd::connect(endpoints, files, user).await?;
         if !disable_auth {
             check_is_open(&etcd, files).await?;
         }
-        Ok::<_, CommandError>(etcd)
+        Ok::<_, CodedError>(etcd)
     };
     let etcd = tokio::select! {
         etcd = connect => etcd?,
@@ -128,12 +129,12 @@ pub async fn run(
 }
 
 /// Fails if the keys were read with credentials, which the imported node would not ask for.
-async fn check_is_open(etcd: &Etcd, files: &TlsFiles) -> Result<(), CommandError> {
+async fn check_is_open(etcd: &Etcd, files: &TlsFiles) -> Result<(), CodedError> {
     etcd.status().await?;
     if !etcd.has_logged_in() && files.identity.is_none() {
         return Ok(());
     }
-    Err(command_error!(
+    Err(coded_error!(
         InvalidArgument,
         "{} is read with credentials, but the imported data would have no users and no \
          authentication; nothing was imported",
@@ -145,9 +146,8 @@ async fn check_is_open(etcd: &Etcd, files: &TlsFiles) -> Result<(), CommandError
     ))
 }
 
-fn interrupted(detail: &str) -> CommandError {
-    command_error!(Interrupted, "interrupted; {detail}")
-        .hint("run the same command again to resume")
+fn interrupted(detail: &str) -> CodedError {
+    coded_error!(Interrupted, "interrupted; {detail}").hint("run the same command again to resume")
 }
 
 /// Reopens an unfinished data directory, or creates one with an initial snapshot. Also returns
@@ -157,7 +157,7 @@ async fn prepare(
     endpoints: &[String],
     options: &DataDirOptions,
     progress: &mut ImportProgress,
-) -> Result<(DataDirBuilder, EtcdStatus), CommandError> {
+) -> Result<(DataDirBuilder, EtcdStatus), CodedError> {
     let status = etcd.status().await?;
     if let Some(builder) = DataDirBuilder::resume(options, COMMAND, status.cluster_id)? {
         progress.print(format_args!(
@@ -196,11 +196,11 @@ impl Importer<'_> {
         &self,
         stop: &mut Signal,
         progress: &mut ImportProgress,
-    ) -> Result<ImportSummary, CommandError> {
+    ) -> Result<ImportSummary, CodedError> {
         let known = self.target.leases().await?.into_iter().collect();
         let mut replicator = Replicator::new(self.etcd, self.target, known);
         if replicator.applied > self.initial_status.revision {
-            return Err(command_error!(
+            return Err(coded_error!(
                 ClusterMismatch,
                 "the data directory is at revision {}, but {} went back to revision {}",
                 replicator.applied,
@@ -222,7 +222,7 @@ impl Importer<'_> {
         replicator: &mut Replicator<'_>,
         stop: &mut Signal,
         progress: &mut ImportProgress,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), CodedError> {
         let mut ticker = interval(POLL_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut idle_since = Instant::now();
@@ -268,7 +268,7 @@ impl Importer<'_> {
         &self,
         replicator: &mut Replicator<'_>,
         progress: &mut ImportProgress,
-    ) -> Result<ImportSummary, CommandError> {
+    ) -> Result<ImportSummary, CodedError> {
         let revision = self.etcd.status().await?.revision;
         progress.print(format_args!("catching up to revision {revision}"));
         replicator.catch_up_to(revision).await?;

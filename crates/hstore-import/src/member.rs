@@ -5,6 +5,9 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_net::tls::Tls;
 use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,7 +19,6 @@ use hstore_proto::hstore::v1::ProbeRequest;
 use hstore_proto::hstore::v1::discovery_client::DiscoveryClient;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, IoContext as _, command_error};
 use tokio::time::{Instant, timeout};
 use tonic::{Response, Streaming};
 
@@ -56,7 +58,7 @@ impl EtcdMember {
         files: &TlsFiles,
         loaded: Option<Tls>,
         user: Option<AuthenticateRequest>,
-    ) -> Result<EtcdMember, CommandError> {
+    ) -> Result<EtcdMember, CodedError> {
         let endpoint = EtcdEndpoint::parse(url, files.any_set())?;
         let tls = endpoint
             .is_encrypted
@@ -68,14 +70,14 @@ impl EtcdMember {
     }
 
     /// Returns the status, which includes the alarms. Fails if the server is hstore.
-    pub async fn status(&self) -> Result<StatusResponse, CommandError> {
+    pub async fn status(&self) -> Result<StatusResponse, CodedError> {
         let mut discovery = DiscoveryClient::new(self.0.channel());
         let probed = timeout(self.0.rpc_timeout, discovery.probe(ProbeRequest::default())).await;
         let is_from_hstore =
             |status: tonic::Status| status.metadata().contains_key(hstore_proto::metadata::CODE);
         if probed.is_ok_and(|result| result.err().is_none_or(is_from_hstore)) {
             return Err(
-                command_error!(Conflict, "{} is already replaced by hstore", self.0.name)
+                coded_error!(Conflict, "{} is already replaced by hstore", self.0.name)
                     .hint("hstore-cli doctor shows the state of the takeover"),
             );
         }
@@ -88,7 +90,7 @@ impl EtcdMember {
     }
 
     /// Returns the members that this one knows.
-    pub async fn members(&self) -> Result<MemberListResponse, CommandError> {
+    pub async fn members(&self) -> Result<MemberListResponse, CodedError> {
         let call = || async {
             ClusterClient::new(self.0.channel())
                 .member_list(MemberListRequest::default())
@@ -98,7 +100,7 @@ impl EtcdMember {
     }
 
     /// Returns the revision of a linearizable read.
-    pub async fn revision(&self) -> Result<i64, CommandError> {
+    pub async fn revision(&self) -> Result<i64, CodedError> {
         let request = RangeRequest {
             key: "health".into(),
             count_only: true,
@@ -114,7 +116,7 @@ impl EtcdMember {
     }
 
     /// Returns the hash of the history up to `revision`, or of all of it for 0.
-    pub async fn hash(&self, revision: i64) -> Result<HashKvResponse, CommandError> {
+    pub async fn hash(&self, revision: i64) -> Result<HashKvResponse, CodedError> {
         let mut etcd = self.0.clone();
         etcd.rpc_timeout = HASH_TIMEOUT;
         let call = || async {
@@ -129,8 +131,8 @@ impl EtcdMember {
     pub async fn download(
         &self,
         path: &Path,
-        admit: impl FnOnce(u64) -> Result<(), CommandError>,
-    ) -> Result<(), CommandError> {
+        admit: impl FnOnce(u64) -> Result<(), CodedError>,
+    ) -> Result<(), CodedError> {
         let (mut next, mut stream) = self.open_snapshot().await?;
         let total_bytes = next.as_ref().map_or(0, |it| {
             it.remaining_bytes.saturating_add(it.blob.len() as u64)
@@ -158,7 +160,7 @@ impl EtcdMember {
         &self,
         bytes_max: u64,
         sample: Duration,
-    ) -> Result<Duration, CommandError> {
+    ) -> Result<Duration, CodedError> {
         // The wait for the first chunk includes etcd's commit, so it is not measured.
         let (first, mut stream) = self.open_snapshot().await?;
         let total_bytes = first.map_or(0, |it| it.remaining_bytes.min(bytes_max));
@@ -177,7 +179,7 @@ impl EtcdMember {
     /// Returns the first chunk of a snapshot, and the stream of the others.
     async fn open_snapshot(
         &self,
-    ) -> Result<(Option<SnapshotResponse>, Streaming<SnapshotResponse>), CommandError> {
+    ) -> Result<(Option<SnapshotResponse>, Streaming<SnapshotResponse>), CodedError> {
         let call = || async {
             let mut client = MaintenanceClient::new(self.0.channel());
             let mut stream = client
@@ -193,9 +195,9 @@ impl EtcdMember {
     async fn next_chunk(
         &self,
         stream: &mut Streaming<SnapshotResponse>,
-    ) -> Result<Option<SnapshotResponse>, CommandError> {
+    ) -> Result<Option<SnapshotResponse>, CodedError> {
         let stopped = |cause: &str| {
-            command_error!(
+            coded_error!(
                 Unreachable,
                 "{} stopped sending its snapshot: {cause}",
                 self.0.name
@@ -208,7 +210,7 @@ impl EtcdMember {
 
     /// Starts a node without listeners in a converted directory, and compares all of its keys with
     /// this member's at the same revision.
-    pub async fn compare(&self, converted: &DataDirBuilder) -> Result<Comparison, CommandError> {
+    pub async fn compare(&self, converted: &DataDirBuilder) -> Result<Comparison, CodedError> {
         let started_at = Instant::now();
         let target = ImportNode::start(converted).await?;
         let start_time = started_at.elapsed();

@@ -11,10 +11,11 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_net::dial::Dial as _;
 use hstore_net::dns::await_lookup;
 use hstore_net::tls::{Failure, Tls, describe_tls_error, is_plaintext};
-use hstore_term::{CommandError, command_error};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -33,7 +34,7 @@ pub(super) async fn check_endpoints(
     tls: Option<&Tls>,
     files: &TlsFiles,
     has_user: bool,
-) -> Result<(), CommandError> {
+) -> Result<(), CodedError> {
     let probes = endpoints.iter().map(|endpoint| async move {
         await_lookup(&[&endpoint.address]).await;
         let result = match tls.filter(|_| endpoint.is_encrypted) {
@@ -46,24 +47,20 @@ pub(super) async fn check_endpoints(
 }
 
 /// Fails if an endpoint configured as plaintext requires TLS, or may not receive the password.
-async fn check_plaintext(endpoint: &EtcdEndpoint, has_user: bool) -> Result<(), CommandError> {
+async fn check_plaintext(endpoint: &EtcdEndpoint, has_user: bool) -> Result<(), CodedError> {
     let address = &endpoint.address;
     let dialing = endpoint.plaintext_dial(has_user).dial(&address.to_string());
     let Some(failure) = dialing.await.err().and_then(|error| Failure::find(&error)) else {
         return Ok(());
     };
-    let error = command_error!(TlsFailed, "etcd at {address}: {}", failure.cause);
+    let error = coded_error!(TlsFailed, "etcd at {address}: {}", failure.cause);
     Err(error.hint(format!(
         "for TLS, use https://{address}, and pass its CA certificate with --cacert FILE"
     )))
 }
 
 /// Performs a TLS handshake and sends the HTTP/2 preface.
-async fn check_tls(
-    endpoint: &EtcdEndpoint,
-    tls: &Tls,
-    files: &TlsFiles,
-) -> Result<(), CommandError> {
+async fn check_tls(endpoint: &EtcdEndpoint, tls: &Tls, files: &TlsFiles) -> Result<(), CodedError> {
     if ServerName::try_from(endpoint.address.host()).is_err() {
         return Err(tls_error(endpoint, "invalid TLS server name"));
     }
@@ -92,7 +89,7 @@ async fn diagnose_handshake(
     endpoint: &EtcdEndpoint,
     files: &TlsFiles,
     error: &io::Error,
-) -> Result<(), CommandError> {
+) -> Result<(), CodedError> {
     let Some(cause) = tls_cause(error) else {
         // The connection closed without a TLS error, which is how a plaintext etcd reacts.
         return if is_plaintext(&endpoint.address).await {
@@ -113,16 +110,16 @@ fn tls_cause(error: &io::Error) -> Option<&TlsError> {
     error.get_ref()?.downcast_ref()
 }
 
-fn tls_error(endpoint: &EtcdEndpoint, cause: impl std::fmt::Display) -> CommandError {
-    command_error!(TlsFailed, "etcd at {endpoint}: {cause}")
+fn tls_error(endpoint: &EtcdEndpoint, cause: impl std::fmt::Display) -> CodedError {
+    coded_error!(TlsFailed, "etcd at {endpoint}: {cause}")
 }
 
-fn plaintext_error(endpoint: &EtcdEndpoint) -> CommandError {
+fn plaintext_error(endpoint: &EtcdEndpoint) -> CodedError {
     tls_error(endpoint, "the server does not use TLS")
         .hint(format!("use http://{}", endpoint.address))
 }
 
-fn certificate_error(endpoint: &EtcdEndpoint, files: &TlsFiles, error: &io::Error) -> CommandError {
+fn certificate_error(endpoint: &EtcdEndpoint, files: &TlsFiles, error: &io::Error) -> CodedError {
     if let Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) = tls_cause(error) {
         let cause = format!(
             "its certificate is not signed by {}",
@@ -135,7 +132,7 @@ fn certificate_error(endpoint: &EtcdEndpoint, files: &TlsFiles, error: &io::Erro
 }
 
 /// Converts a TLS alert from the server to an error.
-fn alert_error(endpoint: &EtcdEndpoint, files: &TlsFiles, alert: AlertDescription) -> CommandError {
+fn alert_error(endpoint: &EtcdEndpoint, files: &TlsFiles, alert: AlertDescription) -> CodedError {
     let is_cert_alert = matches!(
         alert,
         AlertDescription::AccessDenied

@@ -10,14 +10,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 
 use futures::FutureExt as _;
+use hstore_core::coded_error;
 use hstore_core::command::{Command, Delete, GrantLease, Operation, Put, Txn};
+use hstore_core::error::CodedError;
 use hstore_core::key::KeyRange;
 use hstore_core::outcome::{LeaseReply, Outcome, Refusal, Reply};
 use hstore_node::NodeError;
 use hstore_proto::etcdserverpb::WatchResponse;
 use hstore_proto::mvccpb::Event;
 use hstore_proto::mvccpb::event::EventType;
-use hstore_term::{CommandError, command_error};
 use tokio::task::unconstrained;
 use tonic::{Status, Streaming};
 
@@ -102,7 +103,7 @@ impl<'a> Replicator<'a> {
     }
 
     /// Applies `revision`, and any later revisions that have been received.
-    pub(super) async fn catch_up_to(&mut self, revision: i64) -> Result<(), CommandError> {
+    pub(super) async fn catch_up_to(&mut self, revision: i64) -> Result<(), CodedError> {
         while self.applied < revision || !self.is_drained() {
             self.step().await?;
         }
@@ -112,7 +113,7 @@ impl<'a> Replicator<'a> {
     /// Proposes one revision, or handles one watch response or proposal outcome.
     ///
     /// Cancel safe: a received message is stored before the next await point.
-    pub(super) async fn step(&mut self) -> Result<(), CommandError> {
+    pub(super) async fn step(&mut self) -> Result<(), CodedError> {
         let full =
             self.in_flight.len() >= IN_FLIGHT_MAX || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX;
         if !full && let Some(batch) = self.ready.front() {
@@ -150,7 +151,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    fn handle_outcome(&mut self, outcome: Result<Outcome, NodeError>) -> Result<(), CommandError> {
+    fn handle_outcome(&mut self, outcome: Result<Outcome, NodeError>) -> Result<(), CodedError> {
         let Some(done) = self.in_flight.pop_front() else {
             return Ok(());
         };
@@ -167,7 +168,7 @@ impl<'a> Replicator<'a> {
     }
 
     /// Groups the events of a watch response by revision and queues the complete revisions.
-    fn handle_response(&mut self, response: WatchResponse) -> Result<(), CommandError> {
+    fn handle_response(&mut self, response: WatchResponse) -> Result<(), CodedError> {
         if response.compact_revision > 0 {
             return Err(compacted_error(format!(
                 "{} has compacted its history before revision {}, but revision {} is needed",
@@ -210,12 +211,12 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    fn propose_next(&mut self) -> Result<(), CommandError> {
+    fn propose_next(&mut self) -> Result<(), CodedError> {
         let Some(EventBatch { revision, events }) = self.ready.pop_front() else {
             return Ok(());
         };
         if revision != self.proposed + 1 {
-            return Err(command_error!(
+            return Err(coded_error!(
                 Unsupported,
                 "revision {} of {} has no events and cannot be replicated",
                 self.proposed + 1,
@@ -267,7 +268,7 @@ impl<'a> Replicator<'a> {
     }
 
     /// Grants a newly seen lease with its TTL from etcd. Idempotent.
-    async fn import_lease(&mut self, lease: i64) -> Result<(), CommandError> {
+    async fn import_lease(&mut self, lease: i64) -> Result<(), CodedError> {
         let source = self.etcd.lease(lease).await?;
         let ttl = source.map_or(EXPIRED_LEASE_TTL_S, |source| source.granted);
         grant(self.target, lease, ttl).await?;
@@ -284,12 +285,12 @@ impl EventBatch {
 }
 
 /// Grants a lease unless it already exists.
-pub(super) async fn grant(target: &ImportNode, lease: i64, ttl: i64) -> Result<(), CommandError> {
+pub(super) async fn grant(target: &ImportNode, lease: i64, ttl: i64) -> Result<(), CodedError> {
     let grant = Command::GrantLease(GrantLease { lease, ttl });
     let outcome = target.execute(grant).await?;
     match outcome.result {
         Ok(Reply::Lease(LeaseReply::Granted { .. })) | Err(Refusal::LeaseExists) => Ok(()),
-        Err(refusal) => Err(CommandError::new(
+        Err(refusal) => Err(CodedError::new(
             refusal.code(),
             format!("cannot grant lease {lease:x}: {refusal}"),
         )),
@@ -298,12 +299,12 @@ pub(super) async fn grant(target: &ImportNode, lease: i64, ttl: i64) -> Result<(
 }
 
 /// Returns the error for a store that has permanently diverged from etcd.
-fn diverged(revision: i64, outcome: &Outcome) -> CommandError {
+fn diverged(revision: i64, outcome: &Outcome) -> CodedError {
     let actual = match &outcome.result {
         Ok(_) => format!("revision {}", outcome.revision),
         Err(refusal) => refusal.to_string(),
     };
-    command_error!(
+    coded_error!(
         Internal,
         "replicating etcd revision {revision} had an unexpected result: {actual}"
     )

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt as _;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_net::tls::Tls;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
@@ -19,7 +21,6 @@ use hstore_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use hstore_proto::mvccpb::KeyValue;
-use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -78,8 +79,8 @@ impl Etcd {
         endpoints: &[String],
         files: &TlsFiles,
         user: Option<AuthenticateRequest>,
-    ) -> Result<Etcd, CommandError> {
-        let sources: Result<Vec<EtcdEndpoint>, CommandError> = endpoints
+    ) -> Result<Etcd, CodedError> {
+        let sources: Result<Vec<EtcdEndpoint>, CodedError> = endpoints
             .iter()
             .map(|text| EtcdEndpoint::parse(text, files.any_set()))
             .collect();
@@ -87,7 +88,7 @@ impl Etcd {
         let is_encrypted = sources.iter().any(|source| source.is_encrypted);
         if files.any_set() && !is_encrypted {
             let message = "--cacert, --cert and --key require an https:// endpoint";
-            return Err(CommandError::new(ErrorCode::InvalidArgument, message));
+            return Err(CodedError::new(ErrorCode::InvalidArgument, message));
         }
         let tls = is_encrypted.then(|| files.read()).transpose()?;
         Etcd::with_tls(&endpoints.join(","), &sources, tls.as_ref(), files, user).await
@@ -100,7 +101,7 @@ impl Etcd {
         tls: Option<&Tls>,
         files: &TlsFiles,
         user: Option<AuthenticateRequest>,
-    ) -> Result<Etcd, CommandError> {
+    ) -> Result<Etcd, CodedError> {
         let channels = Channels::new(sources, tls, user.is_some())?;
         check_endpoints(sources, tls, files, user.is_some()).await?;
         Ok(Etcd {
@@ -126,7 +127,7 @@ impl Etcd {
     }
 
     /// Returns the cluster ID, revision and key count, using a linearizable read.
-    pub(super) async fn status(&self) -> Result<EtcdStatus, CommandError> {
+    pub(super) async fn status(&self) -> Result<EtcdStatus, CodedError> {
         let request = RangeRequest {
             key: ZERO,
             range_end: ZERO,
@@ -153,7 +154,7 @@ impl Etcd {
     }
 
     /// Returns the IDs of all leases.
-    pub(super) async fn leases(&self) -> Result<Vec<i64>, CommandError> {
+    pub(super) async fn leases(&self) -> Result<Vec<i64>, CodedError> {
         let list = || async {
             LeaseClient::new(self.channel())
                 .max_decoding_message_size(RESPONSE_BYTES_MAX)
@@ -165,7 +166,7 @@ impl Etcd {
     }
 
     /// Returns a lease, or `None` if it has expired or was revoked.
-    pub(super) async fn lease(&self, id: i64) -> Result<Option<SourceLease>, CommandError> {
+    pub(super) async fn lease(&self, id: i64) -> Result<Option<SourceLease>, CodedError> {
         let call = || async {
             LeaseClient::new(self.channel())
                 .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })
@@ -182,7 +183,7 @@ impl Etcd {
     }
 
     /// Watches all keys, starting at revision `from`.
-    pub(super) async fn watch(&self, from: i64) -> Result<Streaming<WatchResponse>, CommandError> {
+    pub(super) async fn watch(&self, from: i64) -> Result<Streaming<WatchResponse>, CodedError> {
         let create = WatchCreateRequest {
             key: ZERO,
             range_end: ZERO,
@@ -219,8 +220,8 @@ impl Etcd {
         self.channels.fail_over(self.channels.position());
     }
 
-    pub(super) fn timeout_error(&self) -> CommandError {
-        command_error!(
+    pub(super) fn timeout_error(&self) -> CodedError {
+        coded_error!(
             Unreachable,
             "{} has not responded for {} s",
             self.name,
@@ -229,7 +230,7 @@ impl Etcd {
         .hint("run the same command again to resume")
     }
 
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CodedError> {
         let call = || async { self.kv().range(request.clone()).await };
         self.with_retries("be read", call).await
     }
@@ -238,7 +239,7 @@ impl Etcd {
         &self,
         action: &str,
         call: impl Fn() -> F,
-    ) -> Result<T, CommandError>
+    ) -> Result<T, CodedError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -269,7 +270,7 @@ impl Etcd {
             };
             self.channels.fail_over(position);
             if Instant::now() + RETRY_DELAY >= deadline {
-                return Err(command_error!(
+                return Err(coded_error!(
                     Unreachable,
                     "{} cannot {action}: {last_error}",
                     self.name
@@ -280,22 +281,22 @@ impl Etcd {
         }
     }
 
-    fn status_error(&self, action: &str, status: &Status) -> CommandError {
+    fn status_error(&self, action: &str, status: &Status) -> CodedError {
         let message = format!("{} cannot {action}: {}", self.name, status.message());
         match status.code() {
             Code::OutOfRange => compacted_error(message),
             Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
-                CommandError::new(ErrorCode::PermissionDenied, message).hint(
+                CodedError::new(ErrorCode::PermissionDenied, message).hint(
                     "pass --user NAME --password-file FILE for an etcd user that can read all keys",
                 )
             }
-            _other => CommandError::new(ErrorCode::Unreachable, message),
+            _other => CodedError::new(ErrorCode::Unreachable, message),
         }
     }
 }
 
-pub(super) fn compacted_error(message: String) -> CommandError {
-    CommandError::new(ErrorCode::Compacted, message)
+pub(super) fn compacted_error(message: String) -> CodedError {
+    CodedError::new(ErrorCode::Compacted, message)
         .hint("remove the data directory and start over, or increase etcd's compaction retention")
 }
 
@@ -330,7 +331,7 @@ pub(super) struct SourcePages {
 }
 
 impl SourcePages {
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CommandError> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CodedError> {
         let Some(key) = self.next.clone() else {
             return Ok(None);
         };

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::Principal;
+use hstore_core::coded_error;
 use hstore_core::command::{Command, Proposal};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
 use hstore_core::outcome::Outcome;
@@ -14,7 +16,6 @@ use hstore_node::{Node, NodeConfig, NodeError};
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::peer::PeerTransport;
 use hstore_runtime::{ThreadExecutors, memory, node_env};
-use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, timeout};
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,22 +30,22 @@ pub(super) struct ImportNode {
 
 impl ImportNode {
     /// Starts the node and waits until it is the leader.
-    pub(super) async fn start(builder: &DataDirBuilder) -> Result<ImportNode, CommandError> {
+    pub(super) async fn start(builder: &DataDirBuilder) -> Result<ImportNode, CodedError> {
         let data = &builder.data;
         let memory_bytes = memory::detect_limit(Path::new("/"));
         let config = config(data.clone(), builder.name.clone(), memory_bytes);
         let threads = ThreadExecutors::start()
-            .map_err(|error| command_error!(Internal, "cannot spawn threads: {error}"))?;
+            .map_err(|error| coded_error!(Internal, "cannot spawn threads: {error}"))?;
         let disk = builder.disk();
         let env = node_env(data, disk, PeerTransport::default(), Arc::clone(&threads))?;
         let node = Node::start(config, env, None).await.map_err(|error| {
-            CommandError::new(error.code(), format!("{}: {error}", data.display()))
+            CodedError::new(error.code(), format!("{}: {error}", data.display()))
         })?;
         let mut leader_state = node.leader_state();
         let elected = leader_state.wait_for(|leader_state| leader_state.leader.is_some());
         if !matches!(timeout(LEADER_TIMEOUT, elected).await, Ok(Ok(_))) {
             let message = "timed out waiting for the new node to become leader";
-            return Err(CommandError::new(ErrorCode::NoQuorum, message));
+            return Err(CodedError::new(ErrorCode::NoQuorum, message));
         }
         Ok(ImportNode { node, threads })
     }
@@ -54,21 +55,21 @@ impl ImportNode {
     }
 
     /// Returns the IDs of all leases.
-    pub(super) async fn leases(&self) -> Result<Vec<i64>, CommandError> {
+    pub(super) async fn leases(&self) -> Result<Vec<i64>, CodedError> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let response = self.node.leases(&Principal::Node, deadline).await;
         let (_header, leases) =
-            response.map_err(|error| CommandError::new(error.code(), error.to_string()))?;
+            response.map_err(|error| CodedError::new(error.code(), error.to_string()))?;
         Ok(leases)
     }
 
     /// Proposes a command and waits for its outcome.
-    pub(super) async fn execute(&self, command: Command) -> Result<Outcome, CommandError> {
+    pub(super) async fn execute(&self, command: Command) -> Result<Outcome, CodedError> {
         map_proposal_error(propose(self.node.clone(), command).await)
     }
 
     /// Stops the node gracefully.
-    pub(super) async fn stop(self) -> Result<(), CommandError> {
+    pub(super) async fn stop(self) -> Result<(), CodedError> {
         self.node.stop(Instant::now() + STOP_TIMEOUT).await;
         drop(self.node);
         let threads = self.threads;
@@ -78,7 +79,7 @@ impl ImportNode {
         }
         let message =
             "timed out stopping the new node; no data is lost, but its next start will be slower";
-        Err(CommandError::new(ErrorCode::Timeout, message))
+        Err(CodedError::new(ErrorCode::Timeout, message))
     }
 }
 
@@ -97,9 +98,9 @@ pub(super) async fn propose(node: Node, command: Command) -> Result<Outcome, Nod
 
 pub(super) fn map_proposal_error(
     result: Result<Outcome, NodeError>,
-) -> Result<Outcome, CommandError> {
+) -> Result<Outcome, CodedError> {
     result.map_err(|error| {
-        CommandError::new(
+        CodedError::new(
             error.code(),
             format!("cannot write to the new node: {error}"),
         )

@@ -6,9 +6,9 @@
 
 use std::path::PathBuf;
 
+use hstore_core::error::CodedError;
 use hstore_net::pem::TlsError;
 use hstore_net::tls::Tls;
-use hstore_term::CommandError;
 
 /// The files passed with `--cacert`, `--cert` and `--key`, as in etcdctl.
 #[derive(Clone, Debug, Default)]
@@ -24,9 +24,9 @@ impl TlsFiles {
         self.cacert.is_some() || self.identity.is_some()
     }
 
-    pub(super) fn read(&self) -> Result<Tls, CommandError> {
+    pub(super) fn read(&self) -> Result<Tls, CodedError> {
         let identity = self.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
-        Tls::from_files(self.cacert.as_deref(), identity).map_err(|error| command_error(&error))
+        Tls::from_files(self.cacert.as_deref(), identity).map_err(|error| coded_error(&error))
     }
 
     /// Describes the trusted CAs for error messages.
@@ -38,10 +38,13 @@ impl TlsFiles {
     }
 }
 
-fn command_error(error: &TlsError) -> CommandError {
-    let converted = CommandError::new(error.code(), error.message());
+fn coded_error(error: &TlsError) -> CodedError {
+    let converted = CodedError::new(error.code(), error.message());
     match (error.cause(), error.hint()) {
-        (TlsError::Io(cause), _) => converted.exit(CommandError::from_io("", cause).exit),
+        (TlsError::Io(cause), _) => CodedError {
+            is_access_denied: cause.kind() == std::io::ErrorKind::PermissionDenied,
+            ..converted
+        },
         (TlsError::NoSystemRoots, _) => {
             converted.hint("pass etcd's CA certificate with --cacert FILE")
         }

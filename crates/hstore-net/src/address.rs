@@ -57,7 +57,12 @@ impl Address {
 
     /// Returns the URI for tonic. Its scheme is always `http`, because the dialer adds TLS.
     pub fn uri(&self) -> String {
-        format!("http://{self}").replacen("%25", "%", 1)
+        let uri = format!("http://{self}");
+        // The dialer parses the address again, and would take the start of this zone for an escape.
+        if self.host.contains("%25") {
+            return uri;
+        }
+        uri.replacen("%25", "%", 1)
     }
 
     /// Returns whether the host is `localhost` or a loopback address.
@@ -201,6 +206,15 @@ fn without_zone(host: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zone_survives_the_uri() {
+        for zone in [7, 25, 253] {
+            let socket: SocketAddr = format!("[fe80::1%{zone}]:9").parse().unwrap();
+            let address = Address::from(socket);
+            assert_eq!(address.uri().parse::<Address>().unwrap(), address);
+        }
+    }
 
     #[test]
     fn parses_valid_addresses() {

@@ -1,7 +1,5 @@
-//! The errors of requests to a cluster and to a single node.
-//!
-//! They are defined below the client library because parsing an address returns [`Error`], and
-//! because commands convert an [`AdminError`] without depending on that library.
+//! The error of a request to a cluster. It is defined below the client library because parsing an
+//! address returns it.
 
 use hstore_core::error::ErrorCode;
 use hstore_core::id::Revision;
@@ -151,30 +149,6 @@ impl Error {
             Error::Timeout { .. } => ErrorCode::Timeout,
             Error::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
             Error::InvalidResponse { .. } => ErrorCode::Internal,
-        }
-    }
-}
-
-/// A failed request to one node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct AdminError {
-    /// The machine-readable error code.
-    pub code: ErrorCode,
-    /// The cause, including the node's address.
-    pub message: String,
-    /// A suggested remedy.
-    pub hint: Option<String>,
-}
-
-impl AdminError {
-    /// Reports that no node could be reached at `host`.
-    pub fn unreachable(host: &str, reason: impl std::fmt::Display) -> AdminError {
-        let hint = "check that the node is running and that this is its client address";
-        AdminError {
-            code: ErrorCode::Unreachable,
-            message: format!("cannot reach an hstore node at {host}: {reason}"),
-            hint: Some(hint.to_owned()),
         }
     }
 }

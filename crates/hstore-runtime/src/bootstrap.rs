@@ -10,6 +10,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::membership::{Member, Membership};
 use hstore_core::settings::is_node_name;
@@ -18,7 +21,7 @@ use hstore_node::Identity;
 use hstore_storage::disk::{Disk, OpenMode};
 use hstore_storage::os::{DirectoryLock, OsDisk};
 use hstore_storage::store::NewCluster;
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::output;
 
 use crate::data_dir::{self, DataDirOptions, lock_error};
 use crate::owner;
@@ -70,10 +73,10 @@ impl DataDirBuilder {
         options: &DataDirOptions,
         command: &str,
         argument: &str,
-    ) -> Result<DataDirBuilder, CommandError> {
+    ) -> Result<DataDirBuilder, CodedError> {
         for (name, kind) in [(&options.name, "node"), (&options.cluster, "cluster")] {
             if let Some(name) = name.as_deref().filter(|name| !is_node_name(name)) {
-                return Err(command_error!(
+                return Err(coded_error!(
                     InvalidArgument,
                     "invalid {kind} name `{name}`: use letters, digits, . _ -"
                 ));
@@ -117,7 +120,7 @@ impl DataDirBuilder {
         options: &DataDirOptions,
         command: &str,
         source: u64,
-    ) -> Result<Option<DataDirBuilder>, CommandError> {
+    ) -> Result<Option<DataDirBuilder>, CodedError> {
         let cwd = data_dir::current_dir()?;
         let registry = Registry::for_current_user();
         let (data, _name) = resolve_dir(&cwd, &registry, options, command)?;
@@ -128,7 +131,7 @@ impl DataDirBuilder {
             return Ok(None);
         }
         let unusable = |text: &str| {
-            command_error!(
+            coded_error!(
                 DataUnusable,
                 "the data directory {} {text}",
                 output::path(&data)
@@ -163,16 +166,16 @@ impl DataDirBuilder {
     }
 
     /// Records the source cluster ID, which makes the import resumable.
-    pub fn set_source(&self, source: u64) -> Result<(), CommandError> {
+    pub fn set_source(&self, source: u64) -> Result<(), CodedError> {
         self.write_file(SOURCE, &format!("{source:016x}"))
     }
 
     /// Prevents the import from being resumed.
-    pub fn mark_diverged(&self) -> Result<(), CommandError> {
+    pub fn mark_diverged(&self) -> Result<(), CodedError> {
         self.write_file(SOURCE, DIVERGED)
     }
 
-    fn write_file(&self, name: &str, text: &str) -> Result<(), CommandError> {
+    fn write_file(&self, name: &str, text: &str) -> Result<(), CodedError> {
         let path = self.data.join(name);
         let result = self.disk.open(&path, OpenMode::Create).and_then(|file| {
             file.set_len(0)?;
@@ -245,7 +248,7 @@ impl DataDirBuilder {
 
     /// Writes the node's identity and name. `start` still rejects the directory until `finish` is
     /// called.
-    pub fn write_identity(&self, initial: &NewCluster) -> Result<(), CommandError> {
+    pub fn write_identity(&self, initial: &NewCluster) -> Result<(), CodedError> {
         let name = self.cluster_name.clone();
         let identity = Identity::bootstrap(self.cluster, name, self.incarnation);
         data_dir::write_identity(&identity.member(initial.last.index), &self.data)?;
@@ -257,14 +260,14 @@ impl DataDirBuilder {
     }
 
     /// Lets the time of the first start decide the cluster's revision. The identity must be written.
-    pub fn skip_revisions_at_start(&self) -> Result<(), CommandError> {
+    pub fn skip_revisions_at_start(&self) -> Result<(), CodedError> {
         let mut record = StartRecord::read(&self.data)?.unwrap_or_default();
         record.skips_revisions = true;
         record.write(&self.data)
     }
 
     /// Removes the marker file, which allows a node to start in the directory.
-    pub fn finish(&self) -> Result<(), CommandError> {
+    pub fn finish(&self) -> Result<(), CodedError> {
         for name in SUBDIRS.into_iter().chain(FILES) {
             owner::copy(&self.data, &self.data.join(name));
         }
@@ -286,7 +289,7 @@ fn resolve_dir(
     registry: &Registry,
     options: &DataDirOptions,
     command: &str,
-) -> Result<(PathBuf, String), CommandError> {
+) -> Result<(PathBuf, String), CodedError> {
     if options.data.is_none() && options.name.is_none() {
         let candidates = std::fs::read_dir(cwd.join(data_dir::ROOT))
             .into_iter()
@@ -311,11 +314,11 @@ fn resolve_dir(
 }
 
 /// Fails unless the directory is empty or `command` left it unfinished.
-fn check_empty(data: &Path, command: &str) -> Result<(), CommandError> {
+fn check_empty(data: &Path, command: &str) -> Result<(), CodedError> {
     // A crash can leave the marker empty, so a marker alone does not count as data.
     if data_dir::is_used(data, &[UNFINISHED]) && !is_unfinished(data, command) {
         return Err(
-            command_error!(Conflict, "the directory {} is not empty", data.display())
+            coded_error!(Conflict, "the directory {} is not empty", data.display())
                 .hint("use a different --data or an unused --name"),
         );
     }
@@ -336,12 +339,12 @@ fn read_marker(data: &Path) -> Option<String> {
 }
 
 /// Fails if a restore, import or recovery of the locked directory has not finished.
-pub fn check_finished(data: &Path) -> Result<(), CommandError> {
+pub fn check_finished(data: &Path) -> Result<(), CodedError> {
     crate::recovery::prepare_start(data)?;
     let Some(text) = read_marker(data) else {
         return Ok(());
     };
-    Err(command_error!(
+    Err(coded_error!(
         DataUnusable,
         "the data directory {} is incomplete ({})",
         output::path(data),

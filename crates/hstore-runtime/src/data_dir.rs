@@ -9,16 +9,19 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::telemetry::logging;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_core::settings::is_node_name;
 use hstore_net::local::{Registry, RunningNode};
 use hstore_node::{Identity, IdentityError};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{LockError, OsDisk};
 use hstore_storage::snapshot;
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::output;
 
 use crate::start_record::StartRecord;
+use crate::telemetry::logging;
 
 /// The parent of the default data directories, relative to the working directory.
 pub(crate) const ROOT: &str = "hstore-data";
@@ -94,7 +97,7 @@ pub fn choose(
     options: &DataDirOptions,
     mode: &StartMode,
     context: &SearchContext<'_>,
-) -> Result<NodeLocation, CommandError> {
+) -> Result<NodeLocation, CodedError> {
     let root = context.cwd.join(ROOT);
     if let Some(data) = &options.data {
         return location_at(&context.cwd.join(data), options, context);
@@ -124,7 +127,7 @@ pub fn choose(
                 .iter()
                 .map(|existing| existing.record.current_name())
                 .collect();
-            Err(command_error!(
+            Err(coded_error!(
                 InvalidArgument,
                 "found several stopped nodes: {}",
                 names.join(", ")
@@ -162,7 +165,7 @@ fn location_at(
     data: &Path,
     options: &DataDirOptions,
     context: &SearchContext<'_>,
-) -> Result<NodeLocation, CommandError> {
+) -> Result<NodeLocation, CodedError> {
     let data = absolute(data)?;
     check_not_etcd(&data)?;
     let record = StartRecord::read(&data)?;
@@ -170,7 +173,7 @@ fn location_at(
         && *name != record.name
         && *name != record.current_name()
     {
-        return Err(command_error!(
+        return Err(coded_error!(
             Conflict,
             "the data directory {} belongs to node {}, not {name}",
             data.display(),
@@ -195,7 +198,7 @@ pub(crate) fn for_new_node(
     registry: &Registry,
     data: Option<&Path>,
     name: Option<&str>,
-) -> Result<(PathBuf, String), CommandError> {
+) -> Result<(PathBuf, String), CodedError> {
     let root = cwd.join(ROOT);
     let name = name.map_or_else(|| free_name(&root, &[], &registry.running()), str::to_owned);
     let data = data.map_or_else(|| root.join(&name), |data| cwd.join(data));
@@ -205,14 +208,14 @@ pub(crate) fn for_new_node(
 
 /// Fails if `data` holds etcd's files, which hstore would otherwise mistake for an empty store. A
 /// directory in which an hstore node has already run stays usable.
-pub fn check_not_etcd(data: &Path) -> Result<(), CommandError> {
+pub fn check_not_etcd(data: &Path) -> Result<(), CodedError> {
     let has = |path| data.join(path).exists();
     if !(has("member/snap") || has("member/wal") || has(ETCD_KEPT))
         || StartRecord::MIRRORED.exists(data)
     {
         return Ok(());
     }
-    Err(command_error!(
+    Err(coded_error!(
         DataUnusable,
         "{} is an etcd data directory; nothing was changed",
         data.display()
@@ -223,7 +226,7 @@ pub fn check_not_etcd(data: &Path) -> Result<(), CommandError> {
     ))
 }
 
-fn absolute(data: &Path) -> Result<PathBuf, CommandError> {
+fn absolute(data: &Path) -> Result<PathBuf, CodedError> {
     std::path::absolute(data).io_context(format!("the data directory {}", data.display()))
 }
 
@@ -322,7 +325,7 @@ pub fn same_dir(a: &Path, b: &Path) -> bool {
 }
 
 /// Converts a failure to lock a data directory, naming the lock's holder if it is known.
-pub fn lock_error(error: &LockError, registry: &Registry) -> CommandError {
+pub fn lock_error(error: &LockError, registry: &Registry) -> CodedError {
     match error {
         LockError::DataInUse { dir, pid } => {
             let known = registry.running();
@@ -335,7 +338,7 @@ pub fn lock_error(error: &LockError, registry: &Registry) -> CommandError {
                 (None, Some(pid)) => (format!("process {pid}"), "NAME"),
                 (None, None) => ("another process".to_owned(), "NAME"),
             };
-            command_error!(
+            coded_error!(
                 DataInUse,
                 "the data directory {} is in use by {owner}",
                 dir.display()
@@ -347,21 +350,21 @@ pub fn lock_error(error: &LockError, registry: &Registry) -> CommandError {
         }
         LockError::Io { path, source } => {
             let context = format!("cannot use the data directory {}", path.display());
-            CommandError::from_io(context, source)
+            CodedError::from_io(context, source)
                 .hint("check the path, its owner and its permissions")
         }
     }
 }
 
 /// Returns the working directory.
-pub fn current_dir() -> Result<PathBuf, CommandError> {
+pub fn current_dir() -> Result<PathBuf, CodedError> {
     std::env::current_dir().io_context("the current directory")
 }
 
 /// Reads the identity in a data directory, if it has one.
-pub fn read_identity(data: &Path) -> Result<Option<Identity>, CommandError> {
+pub fn read_identity(data: &Path) -> Result<Option<Identity>, CodedError> {
     Identity::read(&OsDisk::new(), data).map_err(|cause| {
-        let error = CommandError::new(cause.code(), format!("{}: {cause}", data.display()));
+        let error = CodedError::new(cause.code(), format!("{}: {cause}", data.display()));
         match cause {
             IdentityError::Corrupt => error.hint(damage_hint(data)),
             _ => error,
@@ -392,10 +395,10 @@ pub fn damage_hint(data: &Path) -> String {
 }
 
 /// Durably writes the identity to a data directory.
-pub fn write_identity(identity: &Identity, data: &Path) -> Result<(), CommandError> {
+pub fn write_identity(identity: &Identity, data: &Path) -> Result<(), CodedError> {
     identity
         .write(&OsDisk::new(), data)
-        .map_err(|error| CommandError::new(error.code(), format!("{}: {error}", data.display())))
+        .map_err(|error| CodedError::new(error.code(), format!("{}: {error}", data.display())))
 }
 
 #[cfg(test)]
@@ -448,7 +451,7 @@ mod tests {
             flags: &str,
             mode: &StartMode,
             members: &[&str],
-        ) -> Result<NodeLocation, CommandError> {
+        ) -> Result<NodeLocation, CodedError> {
             let flags: toml::Table = flags.parse().unwrap();
             let flag = |name| Some(flags.get(name)?.as_str()?.to_owned());
             let options = DataDirOptions {
@@ -487,7 +490,14 @@ mod tests {
                 fixture.choose("data='old'", &JOIN, &[]).err(),
                 for_new_node(cwd, &fixture.registry, Some(Path::new("old")), None).err(),
             ] {
-                assert!(error.unwrap().hint_text().unwrap().contains("take it over"));
+                assert!(
+                    error
+                        .unwrap()
+                        .hint
+                        .as_deref()
+                        .unwrap()
+                        .contains("take it over")
+                );
             }
         }
     }
@@ -530,7 +540,7 @@ mod tests {
         assert_eq!(fixture.name("", &StartMode::Start, &[]), "n1");
         fixture.node("n2", false);
         let error = fixture.choose("", &StartMode::Start, &[]).unwrap_err();
-        assert!(error.message().contains("n1, n2"), "{error}");
+        assert!(error.message.contains("n1, n2"), "{error}");
         assert_eq!(fixture.name("name = \"n2\"", &StartMode::Start, &[]), "n2");
     }
 

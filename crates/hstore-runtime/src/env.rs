@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::ClusterId;
 use hstore_node::{Env, ReplayTarget};
 use hstore_storage::disk::Disk;
 use hstore_storage::engine::directory::DirectorySource;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, IoContext as _};
 
 use crate::clock::SystemClock;
 use crate::executors::ThreadExecutors;
@@ -22,7 +23,7 @@ pub fn node_env(
     disk: Arc<dyn Disk>,
     transport: PeerTransport,
     threads: Arc<ThreadExecutors>,
-) -> Result<Env, CommandError> {
+) -> Result<Env, CodedError> {
     let engine = open_engines(data, disk.as_ref())?;
     Ok(Env {
         transport: Arc::new(transport),
@@ -36,7 +37,7 @@ pub fn node_env(
 }
 
 /// Returns the target for a replay that creates the cluster `cluster_id` in the directory `data`.
-pub fn replay_target(data: &Path, cluster_id: ClusterId) -> Result<ReplayTarget, CommandError> {
+pub fn replay_target(data: &Path, cluster_id: ClusterId) -> Result<ReplayTarget, CodedError> {
     let disk = OsDisk::new();
     let snapshots = data.join("snapshots");
     disk.create_dir_all(&snapshots)
@@ -50,10 +51,10 @@ pub fn replay_target(data: &Path, cluster_id: ClusterId) -> Result<ReplayTarget,
     })
 }
 
-fn open_engines(data: &Path, disk: &dyn Disk) -> Result<DirectorySource, CommandError> {
+fn open_engines(data: &Path, disk: &dyn Disk) -> Result<DirectorySource, CodedError> {
     let root = data.join("store");
     disk.create_dir_all(&root).io_context(root.display())?;
     let dir = root.clone();
     DirectorySource::open(&root, move || mount_id(&dir))
-        .map_err(|error| CommandError::new(error.code(), format!("{}: {error}", root.display())))
+        .map_err(|error| CodedError::new(error.code(), format!("{}: {error}", root.display())))
 }

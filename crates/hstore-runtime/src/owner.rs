@@ -8,7 +8,8 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
-use hstore_term::{CommandError, output};
+use hstore_core::error::CodedError;
+use hstore_term::output;
 use rustix::fs::{CWD, Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
 
@@ -51,8 +52,8 @@ pub fn start_hint(data: &Path, flags: &str) -> String {
 }
 
 /// Converts an error about `path` in the data directory `data`, with a remedy for a wrong owner.
-pub(crate) fn io_error(data: &Path, path: &Path, error: &io::Error) -> CommandError {
-    let converted = CommandError::from_io(path.display(), error);
+pub(crate) fn io_error(data: &Path, path: &Path, error: &io::Error) -> CodedError {
+    let converted = CodedError::from_io(path.display(), error);
     if error.kind() != io::ErrorKind::PermissionDenied {
         return converted;
     }

@@ -15,10 +15,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{MirroredFile, OsDisk};
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::output;
 
 use crate::data_dir::read_identity;
 use crate::owner;
@@ -60,7 +63,7 @@ pub struct Staging {
 
 impl Staging {
     /// Creates an empty staging directory in the data directory `data`.
-    pub fn create(data: &Path) -> Result<Staging, CommandError> {
+    pub fn create(data: &Path) -> Result<Staging, CodedError> {
         let path = data.join(STAGING);
         remove_staging(data)?;
         OsDisk::new()
@@ -76,7 +79,7 @@ impl Staging {
     }
 
     /// Records `predecessor` and commits the recovery. The other new files must be durable.
-    pub fn commit(self, predecessor: Predecessor) -> Result<(), CommandError> {
+    pub fn commit(self, predecessor: Predecessor) -> Result<(), CodedError> {
         let mut all = predecessors(&self.data)?;
         all.push(predecessor);
         let commit = || {
@@ -116,13 +119,13 @@ pub fn kept_dir(data: &Path, cluster: ClusterId) -> PathBuf {
 }
 
 /// Puts the files of a committed recovery in place.
-pub fn install(data: &Path) -> Result<(), CommandError> {
+pub fn install(data: &Path) -> Result<(), CodedError> {
     let ready = data.join(READY);
     let identity = match read_identity(&ready)? {
         Some(identity) => Some(identity),
         None => read_identity(data)?,
     };
-    let missing = || command_error!(DataCorrupt, "{} has no identity file", data.display());
+    let missing = || coded_error!(DataCorrupt, "{} has no identity file", data.display());
     let cluster = identity.ok_or_else(missing)?.cluster;
     let kept = kept_dir(data, cluster);
     let install = || {
@@ -199,20 +202,20 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Fails if a committed recovery is unfinished. Removes the files of an uncommitted one.
-pub(crate) fn prepare_start(data: &Path) -> Result<(), CommandError> {
+pub(crate) fn prepare_start(data: &Path) -> Result<(), CodedError> {
     if !is_committed(data) {
         return remove_staging(data);
     }
     let data = output::path(data);
     Err(
-        command_error!(DataUnusable, "the recovery of {data} was interrupted").hint(format!(
+        coded_error!(DataUnusable, "the recovery of {data} was interrupted").hint(format!(
             "finish it with hstore-server recover --data {data}"
         )),
     )
 }
 
 /// Returns the members that the node was before each recovery, oldest first.
-pub fn predecessors(data: &Path) -> Result<Vec<Predecessor>, CommandError> {
+pub fn predecessors(data: &Path) -> Result<Vec<Predecessor>, CodedError> {
     let path = data.join(PREDECESSORS.name);
     let bytes = match PREDECESSORS.read(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -220,7 +223,7 @@ pub fn predecessors(data: &Path) -> Result<Vec<Predecessor>, CommandError> {
     };
     decode(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
         let path = path.display();
-        command_error!(DataCorrupt, "{path} is damaged or has a newer format").hint(
+        coded_error!(DataCorrupt, "{path} is damaged or has a newer format").hint(
             "make sure that no member of the old cluster runs, then delete the file and its .copy",
         )
     })
@@ -245,7 +248,7 @@ fn decode(text: &str) -> Option<Vec<Predecessor>> {
     lines.map(parse).collect()
 }
 
-fn remove_staging(data: &Path) -> Result<(), CommandError> {
+fn remove_staging(data: &Path) -> Result<(), CodedError> {
     let path = data.join(STAGING);
     if !path.exists() {
         return Ok(());

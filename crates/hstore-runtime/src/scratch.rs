@@ -16,8 +16,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_malloc::{Disposition, disposition};
-use hstore_term::{CommandError, command_error, output};
+use hstore_term::output;
 use signal_hook::consts::signal::{
     SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM,
     SIGXCPU,
@@ -105,8 +107,8 @@ pub fn remove_abandoned(parent: &Path) {
 /// Makes a fatal signal remove the directories, and exit with 128 plus its number. A thread of its
 /// own does that, because the command may be busy, or blocked on a full pipe. The program must
 /// call [`finish_interrupted`] when it starts.
-pub fn remove_on_signal() -> Result<(), CommandError> {
-    let failure = |error| command_error!(Internal, "cannot install signal handlers: {error}");
+pub fn remove_on_signal() -> Result<(), CodedError> {
+    let failure = |error| coded_error!(Internal, "cannot install signal handlers: {error}");
     // A handler would undo `nohup`.
     let is_fatal = |signal: &i32| disposition(*signal) != Disposition::Ignored;
     let mut signals = Signals::new(FATAL_SIGNALS.into_iter().filter(is_fatal)).map_err(failure)?;

@@ -1,6 +1,7 @@
 //! Shutdown signals. The first one starts a graceful shutdown and the second exits immediately.
 
-use hstore_term::{CommandError, command_error};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that request a shutdown.
@@ -14,11 +15,10 @@ pub struct Signals {
 
 impl Signals {
     /// Installs the signal handlers. A background process has no terminal and ignores `SIGHUP`.
-    pub fn listen(background: bool) -> Result<Signals, CommandError> {
+    pub fn listen(background: bool) -> Result<Signals, CodedError> {
         let signal = |kind| {
-            signal(kind).map_err(|error| {
-                command_error!(Internal, "cannot install signal handlers: {error}")
-            })
+            signal(kind)
+                .map_err(|error| coded_error!(Internal, "cannot install signal handlers: {error}"))
         };
         Ok(Signals {
             terminate: signal(SignalKind::terminate())?,

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_storage::os::MirroredFile;
-use hstore_term::{CommandError, IoContext as _};
 use serde::{Deserialize, Serialize};
 
 /// A record as any release has written it. Up to 0.5.0, some settings had tables of their own.
@@ -89,7 +90,7 @@ impl StartRecord {
     };
 
     /// Reads the record from a data directory, if it has one.
-    pub fn read(data: &Path) -> Result<Option<StartRecord>, CommandError> {
+    pub fn read(data: &Path) -> Result<Option<StartRecord>, CodedError> {
         let path = data.join(Self::FILE);
         let record = match Self::MIRRORED.read(data) {
             Ok(bytes) => parse(&bytes).map(Some),
@@ -100,7 +101,7 @@ impl StartRecord {
     }
 
     /// Durably writes the record to a data directory.
-    pub fn write(&self, data: &Path) -> Result<(), CommandError> {
+    pub fn write(&self, data: &Path) -> Result<(), CodedError> {
         self.replace(data)
             .io_context(data.join(Self::FILE).display())
     }

@@ -1,11 +1,9 @@
-//! The error type that commands report to users and scripts. All other errors in the server are
-//! converted to it.
+//! The error with which a command ends. Libraries return a [`CodedError`], which has no exit code.
 
 use std::fmt;
 use std::io::IsTerminal as _;
 
-use hstore_core::error::ErrorCode;
-use hstore_net::error::AdminError;
+use hstore_core::error::{CodedError, ErrorCode};
 
 use crate::exit::Exit;
 use crate::{escape, output};
@@ -48,16 +46,7 @@ impl CommandError {
 
     /// Converts a file system error, prefixing its message with `context`.
     pub fn from_io(context: impl fmt::Display, error: &std::io::Error) -> CommandError {
-        let (code, exit) = match error.kind() {
-            std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => {
-                (ErrorCode::DataUnusable, Exit::Permission)
-            }
-            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-                (ErrorCode::DiskFull, Exit::Failure)
-            }
-            _ => (ErrorCode::DataUnusable, Exit::Failure),
-        };
-        CommandError::new(code, format!("{context}: {error}")).exit(exit)
+        CodedError::from_io(context, error).into()
     }
 
     /// Returns the message, without the code and the hint.
@@ -112,11 +101,18 @@ impl fmt::Display for CommandError {
     }
 }
 
-impl From<AdminError> for CommandError {
-    fn from(error: AdminError) -> CommandError {
+impl From<CodedError> for CommandError {
+    fn from(error: CodedError) -> CommandError {
+        let exit = if error.is_access_denied {
+            Exit::Permission
+        } else {
+            Exit::from_code(error.code)
+        };
         CommandError {
+            code: error.code,
+            exit,
+            message: error.message,
             hint: error.hint,
-            ..CommandError::new(error.code, error.message)
         }
     }
 }
@@ -127,16 +123,4 @@ macro_rules! command_error {
     ($code:ident, $($format:tt)+) => {
         $crate::CommandError::new($crate::ErrorCode::$code, format!($($format)+))
     };
-}
-
-/// Converts file system results with [`CommandError::from_io`].
-pub trait IoContext<T> {
-    /// Prefixes the message of an error with `context`.
-    fn io_context(self, context: impl fmt::Display) -> Result<T, CommandError>;
-}
-
-impl<T> IoContext<T> for std::io::Result<T> {
-    fn io_context(self, context: impl fmt::Display) -> Result<T, CommandError> {
-        self.map_err(|error| CommandError::from_io(context, &error))
-    }
 }

@@ -21,7 +21,7 @@ mod zone;
 
 pub use hstore_net::{clock, platform};
 
-pub use error::{CommandError, IoContext};
+pub use error::CommandError;
 pub use exit::Exit;
 pub use hstore_core::error::ErrorCode;
 pub use table::Table;

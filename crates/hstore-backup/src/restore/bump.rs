@@ -2,10 +2,11 @@
 //!
 //! Two restores of one backup know nothing of each other, so only the time of day can order them.
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
 use hstore_core::revision_gaps::{SKIP_TARGET_MAX, restored_at};
-use hstore_term::{CommandError, command_error};
 
 use super::timestamp;
 use crate::format::Point;
@@ -39,11 +40,11 @@ impl Newest {
     }
 
     /// Returns the bump that takes `from` beyond every revision that a client may have seen.
-    pub fn bump(self, from: Revision) -> Result<u64, CommandError> {
+    pub fn bump(self, from: Revision) -> Result<u64, CodedError> {
         Ok(self.first_revision(timestamp::now())?.0.abs_diff(from.0))
     }
 
-    fn first_revision(self, now_us: u64) -> Result<Revision, CommandError> {
+    fn first_revision(self, now_us: u64) -> Result<Revision, CodedError> {
         let now = timestamp::format(now_us);
         let cause = match restored_at(now_us) {
             _ if now_us.saturating_add(SKEW_MAX_US) < self.time_us => {
@@ -58,7 +59,7 @@ impl Newest {
             Some(revision) => return Ok(revision),
         };
         Err(
-            command_error!(InvalidArgument, "cannot choose an unused revision: {cause}").hint(
+            coded_error!(InvalidArgument, "cannot choose an unused revision: {cause}").hint(
                 "correct the clock, or pass --bump-revision COUNT with more than the number of \
                  revisions that clients have seen since, including those of earlier restores",
             ),
@@ -67,8 +68,8 @@ impl Newest {
 }
 
 /// Returns the error for a bump that the state machine has refused.
-pub fn bump_error(from: Revision, bump: u64) -> CommandError {
-    command_error!(
+pub fn bump_error(from: Revision, bump: u64) -> CodedError {
+    coded_error!(
         InvalidArgument,
         "revision {from} cannot be raised by {bump}"
     )

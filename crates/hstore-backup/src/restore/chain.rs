@@ -5,10 +5,11 @@
 
 use std::ops::ControlFlow;
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::{LogIndex, Revision};
 use hstore_node::Replay;
 use hstore_storage::wal::LogEntry;
-use hstore_term::{CommandError, command_error};
 
 use super::Archive;
 use crate::format::{Entry, Segment, SegmentName};
@@ -38,7 +39,7 @@ impl<'a> Chain<'a> {
         segment: &Segment,
         entry: &Entry,
         until: Option<Revision>,
-    ) -> Result<ControlFlow<()>, CommandError> {
+    ) -> Result<ControlFlow<()>, CodedError> {
         let id = entry.id;
         let payload = entry.payload.clone();
         if id.index < self.replay.next_index() {
@@ -54,7 +55,7 @@ impl<'a> Chain<'a> {
             }
             let object = archive.describe(name);
             let index = id.index;
-            let error = command_error!(
+            let error = coded_error!(
                 DataCorrupt,
                 "{object} continues a different history at log entry {index}"
             );
@@ -62,7 +63,7 @@ impl<'a> Chain<'a> {
         }
         let flow = self.replay.apply(&LogEntry { id, payload }, until);
         let flow = flow.map_err(|error| {
-            CommandError::new(error.code(), format!("{}: {error}", archive.describe(name)))
+            CodedError::new(error.code(), format!("{}: {error}", archive.describe(name)))
         })?;
         if flow.is_break() {
             return Ok(flow);
@@ -80,7 +81,7 @@ impl<'a> Chain<'a> {
         } else {
             return Ok(flow);
         };
-        let error = command_error!(DataCorrupt, "{} leads to {result}", archive.describe(name));
+        let error = coded_error!(DataCorrupt, "{} leads to {result}", archive.describe(name));
         Err(error.hint(MOVE_HINT))
     }
 

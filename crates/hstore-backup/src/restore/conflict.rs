@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use crc32c::crc32c;
 use futures::StreamExt as _;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::LogIndex;
 use hstore_node::without_signing_keys;
-use hstore_term::{CommandError, command_error};
 
 use super::Archive;
 use crate::catalog::Catalog;
@@ -16,7 +17,7 @@ use crate::catalog::Catalog;
 /// An entry about which two segments disagree.
 pub(super) struct Conflict {
     pub(super) index: LogIndex,
-    pub(super) error: CommandError,
+    pub(super) error: CodedError,
 }
 
 /// Returns the first conflict among the segments that end at or after `from`.
@@ -24,7 +25,7 @@ pub(super) async fn find(
     archive: &Archive,
     catalog: &Catalog,
     from: LogIndex,
-) -> Result<Option<Conflict>, CommandError> {
+) -> Result<Option<Conflict>, CodedError> {
     let mut first: Option<Conflict> = None;
     // The entries that later segments can repeat.
     let mut seen = BTreeMap::new();
@@ -50,7 +51,7 @@ pub(super) async fn find(
             let (id, known, other) = *seen.entry(index).or_insert((entry.id, sums, name));
             if id != entry.id || !sums.iter().any(|sum| known.contains(sum)) {
                 let [one, two] = [other, name].map(|name| archive.describe(name));
-                let error = command_error!(
+                let error = coded_error!(
                     DataCorrupt,
                     "{one} and {two} disagree about log entry {index}"
                 );

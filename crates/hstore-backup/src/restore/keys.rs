@@ -7,12 +7,13 @@ use std::path::Path;
 use bytes::Bytes;
 use hstore_core::auth::Principal;
 use hstore_core::clock_history::TimeQuery;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::{ClusterId, Revision};
 use hstore_core::key::KeyRange;
 use hstore_core::record::Record;
 use hstore_node::Replay;
 use hstore_storage::store::{PageRequest, Store, StoreFault, TimeRefusal};
-use hstore_term::{CommandError, command_error};
 
 use super::point::{load, replay_to_point};
 use super::{Archive, Plan, RestorePoint, SnapshotFile, timestamp};
@@ -35,7 +36,7 @@ impl KeysAt {
         archive: &Archive,
         plan: Plan<'_>,
         scratch: &Path,
-    ) -> Result<KeysAt, CommandError> {
+    ) -> Result<KeysAt, CodedError> {
         let cluster = plan.catalog.cluster();
         let (chain, _written_us) = replay_to_point(archive, plan, scratch, cluster).await?;
         Ok(KeysAt {
@@ -50,7 +51,7 @@ impl KeysAt {
         file: &SnapshotFile,
         point: RestorePoint,
         scratch: &Path,
-    ) -> Result<KeysAt, CommandError> {
+    ) -> Result<KeysAt, CodedError> {
         let cluster = file.read()?.header().cluster_id;
         let replay = load(file, scratch, cluster)?;
         let store = replay.store();
@@ -70,7 +71,7 @@ impl KeysAt {
     }
 
     /// Returns the records under `prefix` in key order, one page of bounded size at a time.
-    pub fn pages(&self, prefix: &[u8]) -> impl Iterator<Item = Result<Vec<Record>, CommandError>> {
+    pub fn pages(&self, prefix: &[u8]) -> impl Iterator<Item = Result<Vec<Record>, CodedError>> {
         let mut rest = Some(KeyRange::prefix(&Bytes::copy_from_slice(prefix)));
         std::iter::from_fn(move || {
             let request = PageRequest {
@@ -85,7 +86,7 @@ impl KeysAt {
                 Ok((_current, Ok(page))) => page,
                 Ok((_current, Err(refusal))) => {
                     let message = format!("cannot read revision {}: {refusal}", self.revision);
-                    return Some(Err(CommandError::new(refusal.code(), message)));
+                    return Some(Err(CodedError::new(refusal.code(), message)));
                 }
                 Err(fault) => return Some(Err(read_error(&fault))),
             };
@@ -99,7 +100,7 @@ impl KeysAt {
 }
 
 /// Returns the revision that was current at a time, by the history in a snapshot.
-fn revision_at(store: &Store, time_us: u64) -> Result<Revision, CommandError> {
+fn revision_at(store: &Store, time_us: u64) -> Result<Revision, CodedError> {
     let point = RestorePoint::Time(time_us);
     let query = TimeQuery {
         time_ms: time_us / 1000,
@@ -118,7 +119,7 @@ fn revision_at(store: &Store, time_us: u64) -> Result<Revision, CommandError> {
     match found.map_err(|fault| read_error(&fault))? {
         Ok(selection) => Ok(selection.revision),
         Err(TimeRefusal::Ambiguous([first, last]) | TimeRefusal::ClockAhead([first, last])) => {
-            let error = command_error!(
+            let error = coded_error!(
                 InvalidArgument,
                 "cannot tell the state at {point}, because the clocks have stepped or disagreed; \
                  the candidates are revisions {first} to {last}"
@@ -129,7 +130,7 @@ fn revision_at(store: &Store, time_us: u64) -> Result<Revision, CommandError> {
     }
 }
 
-fn not_in_history(store: &Store, point: RestorePoint) -> CommandError {
+fn not_in_history(store: &Store, point: RestorePoint) -> CodedError {
     let first = store.compacted().max(Revision::EMPTY);
     let last = store.revision();
     let written_ms = store.time_of(last).ok().filter(|ms| *ms > 0);
@@ -139,14 +140,14 @@ fn not_in_history(store: &Store, point: RestorePoint) -> CommandError {
             timestamp::format(ms.saturating_mul(1000))
         )
     });
-    command_error!(InvalidArgument, "the snapshot does not cover {point}").hint(format!(
+    coded_error!(InvalidArgument, "the snapshot does not cover {point}").hint(format!(
         "choose an available revision, or omit the point to read the newest one\navailable: \
          revisions {first} to {last}{written}"
     ))
 }
 
-fn read_error(fault: &StoreFault) -> CommandError {
-    CommandError::new(
+fn read_error(fault: &StoreFault) -> CodedError {
+    CodedError::new(
         fault.code(),
         format!("cannot read the temporary store: {fault}"),
     )

@@ -3,12 +3,13 @@
 
 use futures::StreamExt as _;
 use hstore_core::command::Command;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::ClusterId;
 use hstore_core::machine::Machine;
 use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::wal::LogEntry;
-use hstore_term::{CommandError, IoContext as _};
 
 use super::point::{replay_to_point, start_before};
 use super::{Archive, Plan, RestorePoint};
@@ -21,7 +22,7 @@ pub(super) async fn read(
     plan: Plan<'_>,
     builder: &DataDirBuilder,
     cluster: ClusterId,
-) -> Result<Option<Machine>, CommandError> {
+) -> Result<Option<Machine>, CodedError> {
     let source = last_successor(archive, plan.catalog).cluster();
     let is_same_cluster = source == plan.catalog.cluster();
     if is_same_cluster && plan.point == RestorePoint::Latest {
@@ -54,7 +55,7 @@ async fn may_have_changed(
     archive: &Archive,
     mut plan: Plan<'_>,
     latest: Plan<'_>,
-) -> Result<bool, CommandError> {
+) -> Result<bool, CodedError> {
     if let RestorePoint::Time(time_us) = plan.point {
         start_before(archive, &mut plan, time_us).await?;
     }

@@ -5,8 +5,9 @@
 use std::fmt::{self, Write as _};
 
 use hstore_core::clock_history::STEP_MIN_MS;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::{ClusterId, Revision};
-use hstore_term::{CommandError, command_error};
 
 use super::timestamp;
 use crate::catalog::{Catalog, Object, Range};
@@ -83,7 +84,7 @@ impl<'a> Plan<'a> {
         catalogs: &'a [Catalog],
         cluster: Option<ClusterId>,
         point: RestorePoint,
-    ) -> Result<Plan<'a>, CommandError> {
+    ) -> Result<Plan<'a>, CodedError> {
         // The latest state is that of the last successor.
         let is_outdated = |catalog: &Catalog| {
             point == RestorePoint::Latest && catalogs.iter().any(|it| it.has_replaced(catalog))
@@ -109,14 +110,14 @@ impl<'a> Plan<'a> {
         };
         let (error, remedy) = match (&plans[..], cluster) {
             _ if candidates > 1 => (
-                command_error!(
+                coded_error!(
                     SeveralClusters,
                     "several clusters in {source} cover {point}"
                 ),
                 "choose one with --source-cluster ID",
             ),
             ([plan], None) if original_of(plan.catalog).is_some() => (
-                command_error!(
+                coded_error!(
                     SeveralClusters,
                     "only cluster {} in {source} has {point}, and it may be a copy that ran beside the original",
                     plan.catalog.cluster()
@@ -125,11 +126,11 @@ impl<'a> Plan<'a> {
             ),
             ([plan], _) => return Ok(*plan),
             (_, Some(id)) if selected().next().is_none() => (
-                command_error!(InvalidArgument, "{source} has no backup of cluster {id}"),
+                coded_error!(InvalidArgument, "{source} has no backup of cluster {id}"),
                 "choose another --source-cluster",
             ),
             _ if point == RestorePoint::Latest => (
-                command_error!(DataCorrupt, "{source} lacks objects that {point} needs"),
+                coded_error!(DataCorrupt, "{source} lacks objects that {point} needs"),
                 "put the objects back, or choose an earlier point with --to-revision or --to-time",
             ),
             _ => return Err(not_covered(source, catalogs, point)),
@@ -162,9 +163,9 @@ pub(super) fn not_covered(
     source: &dyn fmt::Display,
     catalogs: &[Catalog],
     point: RestorePoint,
-) -> CommandError {
+) -> CodedError {
     let remedy = "choose a point in an available range, or omit it for the latest state";
-    command_error!(InvalidArgument, "{source} does not cover {point}")
+    coded_error!(InvalidArgument, "{source} does not cover {point}")
         .hint(remedy.to_owned() + &describe_ranges(catalogs))
 }
 

@@ -5,11 +5,12 @@
 use std::path::Path;
 
 use futures::StreamExt as _;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_node::{Replay, ReplayError, encoded_proposals};
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, command_error};
 
 use super::chain::{Chain, MOVE_HINT, two_histories_hint};
 use super::plan::not_covered;
@@ -23,7 +24,7 @@ pub(super) async fn replay_to_point<'a>(
     mut plan: Plan<'_>,
     data: &Path,
     cluster: ClusterId,
-) -> Result<(Chain<'a>, Option<u64>), CommandError> {
+) -> Result<(Chain<'a>, Option<u64>), CodedError> {
     let candidates = match plan.point {
         RestorePoint::Time(time_us) => Some(start_before(archive, &mut plan, time_us).await?),
         RestorePoint::Latest | RestorePoint::Revision(_) => None,
@@ -46,7 +47,7 @@ pub(super) fn load(
     file: &SnapshotFile,
     data: &Path,
     cluster: ClusterId,
-) -> Result<Replay, CommandError> {
+) -> Result<Replay, CodedError> {
     let target = hstore_runtime::replay_target(data, cluster)?;
     let reader = file.read()?;
     let progress = Progress::new("loading the snapshot", reader.len_bytes());
@@ -56,8 +57,8 @@ pub(super) fn load(
     })
 }
 
-pub(super) fn write_error(data: &Path, error: &ReplayError) -> CommandError {
-    CommandError::new(error.code(), format!("{}: {error}", data.display()))
+pub(super) fn write_error(data: &Path, error: &ReplayError) -> CodedError {
+    CodedError::new(error.code(), format!("{}: {error}", data.display()))
 }
 
 /// Moves `plan` to the newest snapshot before a time. Returns the first and the last entry that may
@@ -66,7 +67,7 @@ pub(super) async fn start_before(
     archive: &Archive,
     plan: &mut Plan<'_>,
     time_us: u64,
-) -> Result<[LogIndex; 2], CommandError> {
+) -> Result<[LogIndex; 2], CodedError> {
     let not_covered = || not_covered(archive, archive.catalogs(), plan.point);
     let located = time::locate(archive, plan.catalog, time_us).await?;
     let [first, last] = located.ok_or_else(not_covered)?;
@@ -91,7 +92,7 @@ async fn replay_log(
     archive: &Archive,
     plan: Plan<'_>,
     candidates: Option<[LogIndex; 2]>,
-) -> Result<Option<u64>, CommandError> {
+) -> Result<Option<u64>, CodedError> {
     let until = match plan.point {
         RestorePoint::Revision(revision) => Some(revision),
         RestorePoint::Latest | RestorePoint::Time(_) => None,
@@ -136,7 +137,7 @@ async fn replay_log(
     }
     let revision = chain.replay.store().revision();
     match until {
-        Some(until) if until != revision => Err(command_error!(
+        Some(until) if until != revision => Err(coded_error!(
             DataCorrupt,
             "the log in {archive} leads to revision {revision} instead of {until}"
         )),
@@ -149,13 +150,13 @@ fn has_commands(entry: &Entry) -> bool {
 }
 
 /// Returns the error for a time whose candidates span from revision `first` to the entry `last`.
-fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CommandError {
+fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CodedError {
     let ends = plan.catalog.segments().iter().map(|it| it.name.last);
     let ends = ends.chain(plan.catalog.snapshots().iter().map(|it| it.name.point));
     let end = ends.filter(|it| it.index >= last).min();
     let point = plan.point;
     let last = end.map_or(first, |it| it.revision.max(first));
-    command_error!(
+    coded_error!(
         InvalidArgument,
         "cannot tell the state at {point}, because the clocks have stepped or disagreed, or the \
          times are not known; the candidates are revisions {first} to {last}"
@@ -167,7 +168,7 @@ fn ambiguous_time(plan: Plan<'_>, first: Revision, last: LogIndex) -> CommandErr
 }
 
 /// Adds a remedy to an error that was caused by the contents of an object.
-fn with_remedy(error: CommandError, remedy: &str) -> CommandError {
+fn with_remedy(error: CodedError, remedy: &str) -> CodedError {
     match error.code {
         ErrorCode::DataCorrupt | ErrorCode::ClusterMismatch => error.hint(remedy),
         _other => error,

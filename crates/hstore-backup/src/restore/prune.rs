@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::ClusterId;
-use hstore_term::{CommandError, command_error};
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 
@@ -24,12 +25,12 @@ const DELETES_MAX: usize = 16;
 
 impl Archive {
     /// Fails if one of `clusters` is still writing to the archive. Takes a few seconds.
-    pub async fn check_stopped(&self, clusters: &[ClusterId]) -> Result<(), CommandError> {
+    pub async fn check_stopped(&self, clusters: &[ClusterId]) -> Result<(), CodedError> {
         tokio::time::sleep(HEAD_INTERVAL_MAX).await;
         for catalog in self.catalogs() {
             let cluster = catalog.cluster();
             if clusters.contains(&cluster) && self.current_head(cluster).await? != catalog.head() {
-                return Err(command_error!(
+                return Err(coded_error!(
                     Conflict,
                     "cluster {cluster} is still writing to {self}, so nothing was deleted"
                 )
@@ -40,7 +41,7 @@ impl Archive {
     }
 
     /// Deletes every object of a cluster.
-    pub async fn prune(&self, catalog: &Catalog) -> Result<(), CommandError> {
+    pub async fn prune(&self, catalog: &Catalog) -> Result<(), CodedError> {
         let cluster = catalog.cluster();
         // Snapshots go first, newest first, so that no restore lacks the log after its snapshot.
         for snapshot in catalog.snapshots().iter().rev() {
@@ -55,7 +56,7 @@ impl Archive {
         self.delete(ObjectName::Head(cluster).to_string()).await
     }
 
-    async fn delete(&self, name: String) -> Result<(), CommandError> {
+    async fn delete(&self, name: String) -> Result<(), CodedError> {
         let target = self.target();
         let path = Path::from(name.as_str());
         let mut result = target.store().delete(&path).await;
@@ -68,7 +69,7 @@ impl Archive {
                 let object = self.describe(name);
                 let reason = printable(&error.to_string());
                 Err(
-                    command_error!(FileUnusable, "cannot delete {object}: {reason}")
+                    coded_error!(FileUnusable, "cannot delete {object}: {reason}")
                         .hint("run the command again with permission to delete there"),
                 )
             }

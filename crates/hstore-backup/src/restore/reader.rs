@@ -10,7 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::ClusterId;
 use hstore_encryption::{Identities, unnamed_file};
 use hstore_storage::backup::Backup;
@@ -19,7 +22,6 @@ use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{SnapshotError, SnapshotReader};
 use hstore_storage::store::{StoreError, StoreFault};
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, IoContext as _, command_error};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use tokio_util::task::AbortOnDropHandle;
@@ -44,7 +46,7 @@ const HEAD_BYTES_MAX: u64 = 4096;
 pub struct Archive {
     target: Target,
     catalogs: Vec<Catalog>,
-    damaged_heads: Vec<CommandError>,
+    damaged_heads: Vec<CodedError>,
     identities: Identities,
 }
 
@@ -56,13 +58,13 @@ impl fmt::Display for Archive {
 
 impl Archive {
     /// Lists the archive in a directory or at an S3 URL. Fails if it holds no backup.
-    pub async fn open(source: &str) -> Result<Archive, CommandError> {
+    pub async fn open(source: &str) -> Result<Archive, CodedError> {
         let target = Target::open(source)
-            .map_err(|error| CommandError::new(ErrorCode::FileUnusable, error.to_string()))?;
+            .map_err(|error| CodedError::new(ErrorCode::FileUnusable, error.to_string()))?;
         Archive::from_target(target).await
     }
 
-    pub(crate) async fn from_target(target: Target) -> Result<Archive, CommandError> {
+    pub(crate) async fn from_target(target: Target) -> Result<Archive, CodedError> {
         let mut archive = Archive {
             target,
             catalogs: Vec::new(),
@@ -78,7 +80,7 @@ impl Archive {
         }
         if archive.catalogs.is_empty() {
             return Err(
-                command_error!(FileUnusable, "{archive} holds no backup").hint(
+                coded_error!(FileUnusable, "{archive} holds no backup").hint(
                     "pass the value of the `backup` setting; for a node's data directory, use \
                  hstore-server recover",
                 ),
@@ -108,7 +110,7 @@ impl Archive {
 
     /// Returns an error for each head that was ignored. Without its head, the loss of a cluster's
     /// newest segments goes unnoticed.
-    pub fn damaged_heads(&self) -> &[CommandError] {
+    pub fn damaged_heads(&self) -> &[CodedError] {
         &self.damaged_heads
     }
 
@@ -139,7 +141,7 @@ impl Archive {
         self.target.describe(&object_path(name))
     }
 
-    async fn add_cluster(&mut self, cluster: ClusterId) -> Result<(), CommandError> {
+    async fn add_cluster(&mut self, cluster: ClusterId) -> Result<(), CodedError> {
         let head = self.read_head(cluster).await?;
         let mut objects = self.list(cluster).await?;
         // A listing can miss a segment that is written meanwhile, yet include its successor.
@@ -164,7 +166,7 @@ impl Archive {
         Ok(())
     }
 
-    async fn read_head(&mut self, cluster: ClusterId) -> Result<Option<Head>, CommandError> {
+    async fn read_head(&mut self, cluster: ClusterId) -> Result<Option<Head>, CodedError> {
         let name = ObjectName::Head(cluster);
         let Some(bytes) = self.read_small(name).await? else {
             return Ok(None);
@@ -179,13 +181,13 @@ impl Archive {
     pub(super) async fn current_head(
         &self,
         cluster: ClusterId,
-    ) -> Result<Option<Point>, CommandError> {
+    ) -> Result<Option<Point>, CodedError> {
         let bytes = self.read_small(ObjectName::Head(cluster)).await?;
         Ok(bytes.and_then(|it| Some(Head::decode(cluster, it).ok()?.point)))
     }
 
     /// Reads an object if it exists, but no more of it than a valid one has.
-    async fn read_small(&self, name: impl fmt::Display) -> Result<Option<Bytes>, CommandError> {
+    async fn read_small(&self, name: impl fmt::Display) -> Result<Option<Bytes>, CodedError> {
         let bytes = match self.target.store().get(&object_path(&name)).await {
             Ok(object) if object.meta.size > HEAD_BYTES_MAX => {
                 return self.read(name, 0..HEAD_BYTES_MAX).await.map(Some);
@@ -204,7 +206,7 @@ impl Archive {
     pub(super) async fn list(
         &self,
         cluster: ClusterId,
-    ) -> Result<Vec<(ObjectName, u64)>, CommandError> {
+    ) -> Result<Vec<(ObjectName, u64)>, CodedError> {
         let objects = self.target.store().list(Some(&object_path(cluster)));
         let objects = objects.try_filter_map(|object| async move {
             Ok(ObjectName::parse(object.location.as_ref()).map(|name| (name, object.size)))
@@ -217,12 +219,12 @@ impl Archive {
     pub(super) fn read_segments(
         &self,
         segments: impl Iterator<Item = Object<SegmentName>>,
-    ) -> impl Stream<Item = (Object<SegmentName>, Result<Segment, CommandError>)> {
+    ) -> impl Stream<Item = (Object<SegmentName>, Result<Segment, CodedError>)> {
         let read = move |segment| async move { (segment, self.read_segment(segment).await) };
         stream::iter(segments).map(read).buffered(READS_MAX)
     }
 
-    async fn read_segment(&self, segment: Object<SegmentName>) -> Result<Segment, CommandError> {
+    async fn read_segment(&self, segment: Object<SegmentName>) -> Result<Segment, CodedError> {
         let Object { name, bytes } = segment;
         let invalid = |error| self.format_error(name, &error);
         if !(1..=SEGMENT_BYTES_MAX).contains(&bytes) {
@@ -243,7 +245,7 @@ impl Archive {
         &self,
         name: impl fmt::Display,
         range: std::ops::Range<u64>,
-    ) -> Result<Bytes, CommandError> {
+    ) -> Result<Bytes, CodedError> {
         let store = Arc::clone(self.target.store());
         let path = object_path(&name);
         let task = tokio::spawn(async move { store.get_range(&path, range).await });
@@ -257,7 +259,7 @@ impl Archive {
         &self,
         snapshot: Object<SnapshotName>,
         scratch: &Path,
-    ) -> Result<SnapshotFile, CommandError> {
+    ) -> Result<SnapshotFile, CodedError> {
         let name = snapshot.name;
         let file = if let Some(root) = self.target.directory() {
             SnapshotFile::open(&root.join(name.to_string()), &self.identities)?
@@ -280,7 +282,7 @@ impl Archive {
         &self,
         snapshot: Object<SnapshotName>,
         scratch: &Path,
-    ) -> Result<Arc<dyn File>, CommandError> {
+    ) -> Result<Arc<dyn File>, CodedError> {
         let Object { name, bytes } = snapshot;
         let file = unnamed_file(scratch)?;
         let progress = Progress::new("downloading the snapshot", bytes);
@@ -296,40 +298,40 @@ impl Archive {
         Ok(file)
     }
 
-    fn list_error(&self, error: &object_store::Error) -> CommandError {
+    fn list_error(&self, error: &object_store::Error) -> CodedError {
         self.access_error(&format!("list {self}"), error)
     }
 
-    fn read_error(&self, name: impl fmt::Display, error: &object_store::Error) -> CommandError {
+    fn read_error(&self, name: impl fmt::Display, error: &object_store::Error) -> CodedError {
         let object = self.describe(name);
         match error {
             object_store::Error::NotFound { .. } => {
-                command_error!(FileUnusable, "{object} was deleted after it was listed")
+                coded_error!(FileUnusable, "{object} was deleted after it was listed")
                     .hint("run the command again")
             }
             _ => self.access_error(&format!("read {object}"), error),
         }
     }
 
-    fn access_error(&self, action: &str, error: &object_store::Error) -> CommandError {
+    fn access_error(&self, action: &str, error: &object_store::Error) -> CodedError {
         let message = format!("cannot {action}: {}", printable(&error.to_string()));
         match self.target.directory() {
-            Some(_) => CommandError::new(ErrorCode::FileUnusable, message),
-            None => CommandError::new(ErrorCode::Unreachable, message).hint(
+            Some(_) => CodedError::new(ErrorCode::FileUnusable, message),
+            None => CodedError::new(ErrorCode::Unreachable, message).hint(
                 "check the URL, and the role or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; a \
                  private CA must be in SSL_CERT_FILE",
             ),
         }
     }
 
-    fn format_error(&self, name: impl fmt::Display, error: &FormatError) -> CommandError {
+    fn format_error(&self, name: impl fmt::Display, error: &FormatError) -> CodedError {
         let code = match error {
             FormatError::Foreign | FormatError::Encrypted => ErrorCode::FileUnusable,
             FormatError::TooNew(_) => ErrorCode::FormatTooNew,
             FormatError::Damaged | FormatError::Renamed => ErrorCode::DataCorrupt,
             FormatError::OtherCluster(_) => ErrorCode::ClusterMismatch,
         };
-        CommandError::new(code, format!("{} {error}", self.describe(name)))
+        CodedError::new(code, format!("{} {error}", self.describe(name)))
     }
 }
 
@@ -345,7 +347,7 @@ pub struct SnapshotFile {
 
 impl SnapshotFile {
     /// Opens a backup, or a snapshot from a data directory. It may be encrypted.
-    pub fn open(path: &Path, identities: &Identities) -> Result<SnapshotFile, CommandError> {
+    pub fn open(path: &Path, identities: &Identities) -> Result<SnapshotFile, CodedError> {
         let file = OsDisk::new().open(path, OpenMode::Read);
         let file = file.map_err(|error| io_error(path, &error))?;
         SnapshotFile::verify(path.to_owned(), file, identities)
@@ -355,7 +357,7 @@ impl SnapshotFile {
         name: PathBuf,
         file: Arc<dyn File>,
         identities: &Identities,
-    ) -> Result<SnapshotFile, CommandError> {
+    ) -> Result<SnapshotFile, CodedError> {
         let file = identities.open(&name, file)?;
         let progress = Progress::new("verifying the snapshot", file.len().unwrap_or(0));
         match Backup::from_file(&name, &file, &|bytes| progress.add(bytes)) {
@@ -365,36 +367,36 @@ impl SnapshotFile {
     }
 
     /// Returns a reader, which verifies each chunk that it reads.
-    pub fn read(&self) -> Result<SnapshotReader, CommandError> {
+    pub fn read(&self) -> Result<SnapshotReader, CodedError> {
         self.backup.read().map_err(|it| self.error(&it.into()))
     }
 
     /// Converts an error that the snapshot's contents caused.
-    pub(super) fn error(&self, error: &StoreError) -> CommandError {
+    pub(super) fn error(&self, error: &StoreError) -> CodedError {
         snapshot_error(&self.name, error)
     }
 }
 
-fn snapshot_error(name: &Path, error: &StoreError) -> CommandError {
+fn snapshot_error(name: &Path, error: &StoreError) -> CodedError {
     match error {
         StoreError::Fault(StoreFault::Snapshot(SnapshotError::Io { path, source, .. })) => {
             io_error(path, source)
         }
         StoreError::Fault(StoreFault::Snapshot(SnapshotError::Foreign { .. })) => {
-            CommandError::new(error.code(), error.to_string()).hint(
+            CodedError::new(error.code(), error.to_string()).hint(
                 "create a snapshot with hstore-cli snapshot save FILE; for a backup location, run \
                  hstore-server backup verify",
             )
         }
         StoreError::Fault(StoreFault::Snapshot(_) | StoreFault::Engine(_)) => {
-            CommandError::new(error.code(), error.to_string())
+            CodedError::new(error.code(), error.to_string())
         }
-        _other => CommandError::new(error.code(), format!("{}: {error}", name.display())),
+        _other => CodedError::new(error.code(), format!("{}: {error}", name.display())),
     }
 }
 
-fn io_error(path: &Path, error: &std::io::Error) -> CommandError {
-    let mut error = CommandError::from_io(path.display(), error);
+fn io_error(path: &Path, error: &std::io::Error) -> CodedError {
+    let mut error = CodedError::from_io(path.display(), error);
     if error.code == ErrorCode::DataUnusable {
         error.code = ErrorCode::FileUnusable;
     }

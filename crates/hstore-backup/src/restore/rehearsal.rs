@@ -1,9 +1,11 @@
 //! Replays an archive's whole log into a temporary store, and compares the result with every
 //! snapshot on the way. After a gap or an error, the replay starts again from the next snapshot.
 
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
+use hstore_core::error::IoContext as _;
 use hstore_runtime::scratch::Scratch;
 use hstore_storage::store::Summary;
-use hstore_term::{CommandError, IoContext as _, command_error};
 
 use super::Archive;
 use super::chain::Chain;
@@ -35,7 +37,7 @@ impl<'a> Rehearsal<'a> {
         &mut self,
         name: SegmentName,
         segment: &Segment,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), CodedError> {
         let mut current = self.current.take();
         current.take_if(|(chain, _)| chain.replay.next_index() < name.first);
         if current.is_none() {
@@ -55,7 +57,7 @@ impl<'a> Rehearsal<'a> {
     async fn start(
         &mut self,
         name: SegmentName,
-    ) -> Result<Option<(Chain<'a>, Scratch)>, CommandError> {
+    ) -> Result<Option<(Chain<'a>, Scratch)>, CodedError> {
         while let [(snapshot, _), rest @ ..] = self.snapshots
             && snapshot.name.point.index < name.last.index
         {
@@ -77,7 +79,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Compares the state with the snapshots that end at the last applied entry.
-    fn compare_snapshots(&mut self, chain: &mut Chain<'_>) -> Result<(), CommandError> {
+    fn compare_snapshots(&mut self, chain: &mut Chain<'_>) -> Result<(), CodedError> {
         while let [(snapshot, summary), rest @ ..] = self.snapshots
             && snapshot.name.point.index < chain.replay.next_index()
         {
@@ -98,7 +100,7 @@ impl<'a> Rehearsal<'a> {
             );
             if found != expected || !chain.matches(Some(summary.state_hash)) {
                 let object = self.archive.describe(snapshot.name);
-                return Err(command_error!(
+                return Err(coded_error!(
                     DataCorrupt,
                     "{object} holds another state than the log before it leads to"
                 ));

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use hstore_core::auth::{Auth, PasswordHash, ROOT_ROLE, TokenKey};
+use hstore_core::error::CodedError;
 use hstore_core::id::{ClusterId, LogIndex, Revision};
 use hstore_core::machine::Machine;
 use hstore_core::options::RESTORED_FROM;
@@ -17,7 +18,6 @@ use hstore_node::Replay;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::dynamic_settings::expected::{keep_protections, stop_backup};
 use hstore_storage::store::NewCluster;
-use hstore_term::CommandError;
 use hstore_term::progress::Progress;
 
 use super::point::{load, replay_to_point, write_error};
@@ -82,7 +82,7 @@ pub struct Restored {
 
 impl Restorer<'_> {
     /// Restores the state in a snapshot.
-    pub fn restore_file(self, file: &SnapshotFile) -> Result<Restored, CommandError> {
+    pub fn restore_file(self, file: &SnapshotFile) -> Result<Restored, CodedError> {
         let replay = load(file, &self.builder.data, self.cluster())?;
         let machine = replay.store().machine();
         let source = Source {
@@ -99,7 +99,7 @@ impl Restorer<'_> {
         self,
         archive: &Archive,
         plan: Plan<'_>,
-    ) -> Result<Restored, CommandError> {
+    ) -> Result<Restored, CodedError> {
         // This comes first, so that two stores never need memory at once. Its error waits, because
         // one that concerns the point itself matters more.
         let latest = match self.users {
@@ -140,7 +140,7 @@ impl Restorer<'_> {
         replay: Replay,
         machine: Machine,
         source: &Source<'_>,
-    ) -> Result<Restored, CommandError> {
+    ) -> Result<Restored, CodedError> {
         let from = machine.revision();
         let stats = replay.store().stats();
         let stamp_ms = replay.store().time_of(from).ok().filter(|ms| *ms > 0);
@@ -178,20 +178,20 @@ impl Restorer<'_> {
     }
 
     /// Converts a restored state into the initial state of the new cluster.
-    pub fn initial_state(self, machine: Machine, newest: Newest) -> Result<Machine, CommandError> {
+    pub fn initial_state(self, machine: Machine, newest: Newest) -> Result<Machine, CodedError> {
         let from = machine.revision();
         let bump = self.bump_revision.map_or_else(|| newest.bump(from), Ok)?;
         let machine = machine.into_new_cluster(bump, self.mark_compacted);
         let mut machine = machine.ok_or_else(|| bump_error(from, bump))?;
         if let Some(password) = self.root_password {
             let set = machine.set_root_password(password.clone());
-            set.map_err(|refusal| CommandError::new(refusal.code(), refusal.to_string()))?;
+            set.map_err(|refusal| CodedError::new(refusal.code(), refusal.to_string()))?;
         }
         Ok(machine)
     }
 
     /// Makes the directory startable, once it has the initial snapshot.
-    pub fn complete(self, initial: &NewCluster) -> Result<(), CommandError> {
+    pub fn complete(self, initial: &NewCluster) -> Result<(), CodedError> {
         self.builder.write_identity(initial)?;
         if self.bump_revision.is_none() {
             self.builder.skip_revisions_at_start()?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hstore_core::auth::{AuthCommand, Principal, TokenKey};
 use hstore_core::codec::Batch;
 use hstore_core::command::{Command, Proposal, Put};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, LeaseTime, LogId, LogIndex, Revision};
 use hstore_core::machine::Machine;
@@ -14,7 +15,6 @@ use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::DataDirOptions;
 use hstore_storage::os::OsDisk;
 use hstore_storage::store::{InitialSnapshotWriter, NewCluster};
-use hstore_term::CommandError;
 use tempfile::TempDir;
 
 use super::*;
@@ -110,7 +110,7 @@ async fn open(root: &Path) -> Archive {
     Archive::open(root.to_str().unwrap()).await.unwrap()
 }
 
-async fn restore(archive: &Archive, point: RestorePoint) -> Result<Restored, CommandError> {
+async fn restore(archive: &Archive, point: RestorePoint) -> Result<Restored, CodedError> {
     restore_to(&TempDir::new().unwrap(), archive, point).await
 }
 
@@ -118,7 +118,7 @@ pub(crate) async fn restore_to(
     data: &TempDir,
     archive: &Archive,
     point: RestorePoint,
-) -> Result<Restored, CommandError> {
+) -> Result<Restored, CodedError> {
     let options = DataDirOptions {
         data: Some(data.path().to_owned()),
         name: Some("n1".to_owned()),
@@ -147,7 +147,7 @@ async fn time_is_rejected_if_the_times_are_unknown() {
     assert_eq!(at(39).await.unwrap().revision, Revision(7));
     assert_eq!(at(1050).await.unwrap().revision, Revision(13));
     let error = at(900).await.unwrap_err();
-    assert!(error.message().ends_with("revisions 10 to 13"), "{error}");
+    assert!(error.message.ends_with("revisions 10 to 13"), "{error}");
 }
 
 /// The segment that passes the time ends with a new leader's blank entry.
@@ -224,7 +224,7 @@ async fn log_order_decides_in_an_archive_with_a_wrong_leader() {
                     assert_eq!(restored.revision.0, 3 * index - 2, "{skew_s} {seconds}");
                 }
                 Err(error) => assert!(
-                    is_near && error.message().contains("the candidates are"),
+                    is_near && error.message.contains("the candidates are"),
                     "{skew_s} {seconds}: {error}"
                 ),
             }
@@ -299,7 +299,7 @@ async fn overlapping_segments_that_disagree_are_reported() {
     let second = write_segment(root.path(), (4, 6), 0, "two");
     let problems = verify(&open(root.path()).await).await;
     assert_eq!(problems.len(), 1);
-    let message = problems[0].message();
+    let message = &problems[0].message;
     assert!(message.contains(&first) && message.contains(&second));
     assert!(message.ends_with("disagree about log entry 4"), "{message}");
 }
@@ -320,7 +320,7 @@ async fn only_expired_objects_may_disappear_during_verification() {
     }
     assert_eq!(verify(&archive).await, []);
     remove(&needed);
-    assert!(verify(&archive).await[0].message().contains(&needed));
+    assert!(verify(&archive).await[0].message.contains(&needed));
 }
 
 #[tokio::test]
@@ -334,8 +334,8 @@ async fn two_histories_without_state_hashes_restore_only_before_they_part() {
     for hint in ["--to-revision 7", "an earlier point"] {
         let archive = open(root.path()).await;
         let error = restore(&archive, RestorePoint::Latest).await.unwrap_err();
-        assert!(error.message().ends_with("about log entry 4"), "{error}");
-        assert!(error.hint_text().unwrap().ends_with(hint), "{error:?}");
+        assert!(error.message.ends_with("about log entry 4"), "{error}");
+        assert!(error.hint.as_deref().unwrap().ends_with(hint), "{error:?}");
         let at = |revision| restore(&archive, RestorePoint::Revision(Revision(revision)));
         assert_eq!(at(7).await.unwrap().keys, 6);
         at(8).await.unwrap_err();
@@ -351,7 +351,7 @@ async fn snapshot_that_the_log_does_not_lead_to_is_reported() {
     let empty = write_snapshot(root.path(), 3);
     let problems = verify(&open(root.path()).await).await;
     assert_eq!(problems.len(), 1);
-    assert!(problems[0].message().contains(&empty));
+    assert!(problems[0].message.contains(&empty));
 }
 
 #[tokio::test]

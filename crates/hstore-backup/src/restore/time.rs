@@ -9,11 +9,11 @@ use std::convert::Infallible;
 
 use futures::StreamExt as _;
 use hstore_core::clock_history::{Candidates, ClockHistory, LogEnd, STEP_MIN_MS, TimeQuery};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{LeaseTime, LogIndex, Term};
 use hstore_core::stamp::{TimeStatus, WallTime};
 use hstore_node::entry_times;
-use hstore_term::CommandError;
 
 use super::Archive;
 use crate::catalog::{Catalog, Object};
@@ -85,7 +85,7 @@ pub(super) async fn locate(
     archive: &Archive,
     catalog: &Catalog,
     time_us: u64,
-) -> Result<Option<[LogIndex; 2]>, CommandError> {
+) -> Result<Option<[LogIndex; 2]>, CodedError> {
     let mut end = LogIndex(0);
     let mut segments = catalog.segments().to_vec();
     segments.retain(|it| {
@@ -151,7 +151,7 @@ async fn read_near_steps(
     segments: &[Object<SegmentName>],
     mut wanted: BTreeSet<usize>,
     read: &mut BTreeMap<usize, Vec<Mark>>,
-) -> Result<(), CommandError> {
+) -> Result<(), CodedError> {
     while !wanted.is_empty() {
         let objects: Vec<_> = wanted.iter().map(|position| segments[*position]).collect();
         let mut results = std::pin::pin!(archive.read_segments(objects.into_iter()));
@@ -171,7 +171,7 @@ async fn read_near_steps(
     Ok(())
 }
 
-fn is_unusable(error: &CommandError) -> bool {
+fn is_unusable(error: &CodedError) -> bool {
     use ErrorCode::{ClusterMismatch, DataCorrupt, FileUnusable, FormatTooNew};
     matches!(
         error.code,

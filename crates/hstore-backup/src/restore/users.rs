@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 
 use hstore_core::auth::{Access, Auth, Permission, Role, User};
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::key::KeyRange;
-use hstore_term::{CommandError, command_error, escape};
+use hstore_term::escape;
 
 use super::RestorePoint;
 
@@ -24,10 +26,10 @@ pub enum UserChoice {
 }
 
 /// Returns the error for a later backup that cannot be read.
-pub(super) fn unknown_error(point: RestorePoint, error: &CommandError) -> CommandError {
-    let cause = error.message();
+pub(super) fn unknown_error(point: RestorePoint, error: &CodedError) -> CodedError {
+    let cause = &error.message;
     let message = format!("cannot tell whether users or roles changed after {point}: {cause}");
-    CommandError::new(error.code, message).hint(
+    CodedError::new(error.code, message).hint(
         "make the later backup readable, as with --identity, or pass --users then and repeat any \
          later change of access, encryption or audit",
     )
@@ -38,7 +40,7 @@ pub(super) fn check_equal(
     point: RestorePoint,
     then: &Auth,
     latest: &Auth,
-) -> Result<(), CommandError> {
+) -> Result<(), CodedError> {
     let differences = differences(then, latest);
     if differences.is_empty() {
         return Ok(());
@@ -47,7 +49,7 @@ pub(super) fn check_equal(
     if differences.len() > LISTED_MAX {
         lines.push(format!("and {} more", differences.len() - LISTED_MAX));
     }
-    Err(command_error!(
+    Err(coded_error!(
         InvalidArgument,
         "users or roles changed after {point}:\n  {}",
         lines.join("\n  ")

@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
+use hstore_core::coded_error;
+use hstore_core::error::CodedError;
 use hstore_core::id::LogIndex;
 use hstore_storage::store::Summary;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, command_error};
 
 use super::rehearsal::{IntactSnapshot, Rehearsal};
 use super::{Archive, conflict};
@@ -20,21 +21,21 @@ struct Failure {
     name: ObjectName,
     /// The last log entry in the object.
     index: LogIndex,
-    error: CommandError,
+    error: CodedError,
 }
 
 /// Checks that all objects are intact and match their names, that the log has no gaps, that
 /// overlapping segments agree, and that a replay in the temporary directory reaches the states that
 /// the cluster had. Returns the problems.
-pub async fn verify(archive: &Archive) -> Vec<CommandError> {
+pub async fn verify(archive: &Archive) -> Vec<CodedError> {
     let mut problems = archive.damaged_heads().to_vec();
     for catalog in archive.catalogs() {
         let cluster = archive.describe(catalog.cluster());
         if catalog.snapshots().is_empty() {
-            problems.push(command_error!(DataCorrupt, "{cluster} has no snapshot"));
+            problems.push(coded_error!(DataCorrupt, "{cluster} has no snapshot"));
         }
         problems.extend(catalog.gaps().iter().map(|Gap { first, last }| {
-            command_error!(DataCorrupt, "{cluster} lacks log entries {first} to {last}")
+            coded_error!(DataCorrupt, "{cluster} lacks log entries {first} to {last}")
         }));
         let progress = Progress::new(format!("verifying {cluster}"), catalog.bytes());
         match conflict::find(archive, catalog, LogIndex(0)).await {

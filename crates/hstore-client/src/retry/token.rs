@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use hstore_core::error::ErrorCode;
-use hstore_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use tokio::time::timeout;
-use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
@@ -46,41 +43,16 @@ impl Shared {
         if let Some(cached) = self.cached_token() {
             return Ok(cached);
         }
-        let mut request = Request::new(AuthenticateRequest {
-            name: user.name().to_owned(),
-            password: user.password().to_owned(),
-        });
-        self.attach_cluster_id(request.metadata_mut());
-        request.set_timeout(budget);
-        let mut client = AuthClient::new(channel.clone());
-        let result = timeout(budget + DEADLINE_GRACE, client.authenticate(request)).await;
-        let state = match result {
-            Ok(Ok(response)) => {
-                let token = response.into_inner().token.parse::<MetadataValue<Ascii>>();
-                let mut token = token.map_err(|_not_ascii| AttemptError {
-                    reason: None,
-                    cause: None,
-                    code: ErrorCode::Internal,
-                    message: "the server returned a malformed auth token".to_owned(),
-                    may_be_applied: false,
-                    from_node: true,
-                })?;
-                token.set_sensitive(true);
-                TokenState::Cached(token)
-            }
-            Ok(Err(status)) => match AttemptError::from_status(&status) {
-                failure if failure.from_node && failure.code == ErrorCode::AuthNotEnabled => {
-                    TokenState::Unneeded
-                }
-                failure => return Err(failure),
-            },
+        let login = user.log_in(channel, self.request((), budget));
+        let token = match timeout(budget + DEADLINE_GRACE, login).await {
+            Ok(Ok(token)) => token,
+            Ok(Err(status)) => return Err(AttemptError::from_status(&status)),
             Err(_elapsed) => return Err(AttemptError::timed_out()),
         };
-        locked(&self.auth).clone_from(&state);
-        Ok(match state {
-            TokenState::Cached(token) => Some(token),
-            TokenState::Missing | TokenState::Unneeded => None,
-        })
+        *locked(&self.auth) = token
+            .clone()
+            .map_or(TokenState::Unneeded, TokenState::Cached);
+        Ok(token)
     }
 
     /// Discards a rejected token unless another call has already replaced it, so that concurrent

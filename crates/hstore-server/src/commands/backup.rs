@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use hstore_backup::catalog::Catalog;
 use hstore_backup::format::Point;
 use hstore_backup::restore::{self, Archive, Plan, timestamp};
+use hstore_core::error::IoContext as _;
 use hstore_encryption::Identities;
 use hstore_runtime::dynamic_settings::BackupLocation;
 use hstore_runtime::dynamic_settings::options::{BACKUP, OFF};
 use hstore_runtime::scratch;
-use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, Table, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, Table, command_error, output};
 use serde_json::{Value, json};
 
 use crate::args::{BackupCommand, BackupSource, Output, PointArgs};
@@ -84,7 +85,7 @@ pub(super) async fn open_archive(source: &Path) -> Result<Archive, CommandError>
 
 async fn open(source: &Path) -> Result<Archive, CommandError> {
     if is_url(source) {
-        return Archive::open(&source.to_string_lossy()).await;
+        return Ok(Archive::open(&source.to_string_lossy()).await?);
     }
     if source.is_file() {
         let error = command_error!(FileUnusable, "{} is not a directory", source.display());
@@ -93,7 +94,7 @@ async fn open(source: &Path) -> Result<Archive, CommandError> {
     let directory = source
         .canonicalize()
         .or_else(|_| std::path::absolute(source));
-    Archive::open(&directory.io_context(source.display())?.to_string_lossy()).await
+    Ok(Archive::open(&directory.io_context(source.display())?.to_string_lossy()).await?)
 }
 
 fn list(archive: &Archive, output: Output) {
@@ -164,15 +165,15 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
     let problems = restore::verify(archive).await;
     // An object without its key is not damaged, and must not be moved away.
     if let Some(error) = problems.iter().find(|it| it.code == ErrorCode::AuthFailed) {
-        return Err(error.clone());
+        return Err(error.clone().into());
     }
-    if let Some(error) = problems.iter().find(|it| is_about_scratch(it)) {
-        return Err(error.clone().hint(SCRATCH_HINT));
+    if let Some(error) = problems.iter().find(|it| is_about_scratch(it.code)) {
+        return Err(error.clone().hint(SCRATCH_HINT).into());
     }
     let totals = Totals::of(archive);
     if output.is_json() {
         let list = problems.iter();
-        let list = list.map(|it| json!({ "code": it.code.as_str(), "message": it.message() }));
+        let list = list.map(|it| json!({ "code": it.code.as_str(), "message": it.message }));
         output::print_line(json!({
             "source": archive.to_string(),
             "snapshots": totals.snapshots,
@@ -194,7 +195,8 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
             "move damaged objects out of the archive; backup list then shows what can be restored"
         }
         Some(other) => other
-            .hint_text()
+            .hint
+            .as_deref()
             .unwrap_or("the objects may be intact; correct the cause, and verify again"),
     };
     Err(CommandError::new(first.code, message).hint(hint))
@@ -231,8 +233,8 @@ pub(super) fn plan_point<'a>(
 }
 
 /// Returns whether the temporary directory, not the backup, caused an error of a replay.
-pub(super) fn is_about_scratch(error: &CommandError) -> bool {
-    [ErrorCode::DataUnusable, ErrorCode::DiskFull].contains(&error.code)
+pub(super) fn is_about_scratch(code: ErrorCode) -> bool {
+    [ErrorCode::DataUnusable, ErrorCode::DiskFull].contains(&code)
 }
 
 struct Totals {

@@ -7,10 +7,11 @@ use std::path::Path;
 
 use hstore_backup::restore::{KeysAt, SnapshotFile};
 use hstore_cli::{ExportStop, ExportWriter};
+use hstore_core::error::IoContext as _;
 use hstore_encryption::Identities;
 use hstore_runtime::scratch::{self, Scratch};
 use hstore_term::phrase::count;
-use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
 use super::backup::{SCRATCH_HINT, is_about_scratch, is_url, open_archive, plan_point};
@@ -85,7 +86,7 @@ async fn write(
         scratch.adopt(file).io_context(scratch.path().display())?;
     }
     let keys = read(args, scratch.path()).await.map_err(|error| {
-        if is_about_scratch(&error) {
+        if is_about_scratch(error.code) {
             return error.hint(SCRATCH_HINT);
         }
         error
@@ -108,7 +109,7 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
     if source.is_dir() || is_url(source) {
         let archive = open_archive(source).await?.with_identities(identities);
         let plan = plan_point(&archive, &args.point)?;
-        return KeysAt::replay(&archive, plan, scratch).await;
+        return Ok(KeysAt::replay(&archive, plan, scratch).await?);
     }
     let file = SnapshotFile::open(source, &identities)?;
     let cluster = file.read()?.header().cluster_id;
@@ -120,7 +121,7 @@ async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandErro
         );
         return Err(error.hint("omit --source-cluster, or pass another SOURCE"));
     }
-    KeysAt::load(&file, args.point.get(), scratch)
+    Ok(KeysAt::load(&file, args.point.get(), scratch)?)
 }
 
 fn no_keys_error(prefix: &[u8], keys: &KeysAt, leased: u64) -> CommandError {

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use hstore_client::local::{Registry, RunningNode};
+use hstore_core::error::IoContext as _;
 use hstore_runtime::{Signals, StartRecord, data_dir};
-use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, output};
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, output};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use tokio::runtime::Handle;
 use tokio::task::{block_in_place, spawn_blocking};

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use clap::CommandFactory as _;
-use hstore_term::{CommandError, Exit, IoContext as _, output};
+use hstore_core::error::IoContext as _;
+use hstore_term::{CommandError, Exit, output};
 
 use crate::args::Cli;
 

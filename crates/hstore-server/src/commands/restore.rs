@@ -49,7 +49,8 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     if !is_etcd && (source.is_dir() || is_url(source)) {
         let archive = open_archive(source).await?.with_identities(identities);
         let plan = plan_point(&archive, &restore.point)?;
-        let fill = async |restorer: Restorer<'_>| restorer.restore_archive(&archive, plan).await;
+        let fill =
+            async |restorer: Restorer<'_>| Ok(restorer.restore_archive(&archive, plan).await?);
         return build(restore, password.as_ref(), output, fill).await;
     }
     let needs_log = restore.users() == Some(UserChoice::Latest);

@@ -11,9 +11,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::decode::Decoder;
-use hstore_term::{CommandError, Exit, IoContext as _};
+use hstore_term::{CommandError, Exit};
 use zeroize::Zeroizing;
 
 const USER_VAR: &str = "HSTORE_USER";
@@ -68,6 +69,11 @@ pub(crate) fn auth_request() -> Option<AuthenticateRequest> {
     Some(AuthenticateRequest { name, password })
 }
 
+/// Like [`auth_request`], for a login to hstore.
+pub(crate) fn user() -> Option<hstore_client::Credentials> {
+    auth_request().map(|it| hstore_client::Credentials::new(&it.name, &it.password))
+}
+
 /// Passes the `--user` credentials to a child process through its environment.
 pub(crate) fn pass_to_child(command: &mut Command) {
     if let Some(Credentials { name, password }) = CLI_CREDENTIALS.get() {
@@ -83,7 +89,7 @@ pub(crate) fn env_var(name: &str) -> Option<String> {
 
 fn prompt_password(name: &str) -> Result<String, CommandError> {
     let read = hstore_term::prompt::secret(&format!("Password for {name}: "));
-    read.io_context("the terminal")
+    Ok(read.io_context("the terminal")?)
 }
 
 fn resolve(

@@ -6,19 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use hstore_cli::SavedContext;
-
-use crate::discovery::{Candidate, ResolveError};
 use hstore_client::local::RunningNode;
-use hstore_client::{
-    AdminClient, AdminError, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Race, Tls,
-};
+use hstore_client::{AdminClient, CLIENT_PORT, ErrorCode, MemberRef, NO_RESPONSE_HINT, Race, Tls};
+use hstore_core::error::CodedError;
 use hstore_term::text::split_list;
 use hstore_term::{CommandError, command_error};
 use tokio::time::{Instant, timeout_at};
 
-use super::admin_credentials::auth_request;
+use super::admin_credentials;
 use super::plaintext;
 use super::registry::registries;
+use crate::discovery::{Candidate, ResolveError};
 
 /// The certificates for managing a cluster that has no node on this machine.
 #[derive(Debug, clap::Args)]
@@ -87,7 +85,7 @@ pub(crate) fn has_certificates() -> bool {
 
 /// Returns whether the user has given a login or certificates.
 pub(crate) fn has_credentials() -> bool {
-    auth_request().is_some() || CLI_CERTIFICATES.get().is_some()
+    admin_credentials::user().is_some() || CLI_CERTIFICATES.get().is_some()
 }
 
 /// Connects to the first responding address of `HOST` or `HOST:PORT`.
@@ -104,7 +102,7 @@ pub(crate) async fn connect_member(member: &MemberRef) -> Result<AdminClient, Co
 
 async fn connect_at(member: &MemberRef, host: &str) -> Result<AdminClient, CommandError> {
     let mut last_error: CommandError =
-        AdminError::unreachable(host, "the name resolves to no address").into();
+        CodedError::unreachable(host, "the name resolves to no address").into();
     let candidates = resolve_host(host).await?;
     let attempt = |candidate| Box::pin(connect_candidate(member, candidate, host));
     let mut race = Race::new(candidates.iter().map(attempt).collect());
@@ -178,7 +176,10 @@ pub(crate) async fn connect_candidate(
             Some(_) => host.clone(),
             None => plaintext::with_scheme(host),
         };
-        Ok(AdminClient::connect_member(member, *address, &host, tls, auth_request()).await?)
+        Ok(
+            AdminClient::connect_member(member, *address, &host, tls, admin_credentials::user())
+                .await?,
+        )
     };
     if let Some(tls) = CLI_CERTIFICATES.get() {
         return with(Some(tls)).await;
@@ -230,6 +231,6 @@ pub(crate) async fn resolve_host(host: &str) -> Result<Vec<Candidate>, CommandEr
         ResolveError::Invalid(_) => {
             command_error!(InvalidArgument, "\"{host}\" is not HOST or HOST:PORT")
         }
-        error => AdminError::unreachable(host, error).into(),
+        error => CodedError::unreachable(host, error).into(),
     })
 }

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::discovery::Candidate;
 use futures::future::join_all;
 use hstore_client::dns::await_lookup;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
 use hstore_client::local::Registry;
-use hstore_client::{AdminClient, AdminError, MemberRef, Race};
+use hstore_client::{AdminClient, MemberRef, Race};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, NodeId};
 use hstore_core::settings::is_node_name;
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::connect::{connect, connect_candidate, connect_member, resolve_host};
 use super::registry::{in_cluster, member_ref, registries};
 use super::{context, plaintext};
+use crate::discovery::Candidate;
 
 /// Limits the check of a name in `-h`, so that a hung node does not hide the other hosts.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -126,7 +127,7 @@ impl ClusterView {
     /// Sends a request to each node in turn until one is reachable. Other errors are not retried.
     pub(crate) async fn on_first_reachable<T>(
         &self,
-        request: impl AsyncFn(&AdminClient) -> Result<T, AdminError>,
+        request: impl AsyncFn(&AdminClient) -> Result<T, CodedError>,
     ) -> Result<T, CommandError> {
         let (last, others) = self.nodes.split_last().expect("a node responded");
         for node in others {
@@ -277,7 +278,7 @@ async fn describe(node: AdminClient) -> Result<(AdminClient, ClusterDescription)
     Ok((node, view))
 }
 
-async fn own_view(node: &AdminClient) -> Result<ClusterDescription, AdminError> {
+async fn own_view(node: &AdminClient) -> Result<ClusterDescription, CodedError> {
     let view = match node.describe().await {
         Err(error) if error.code == ErrorCode::ShuttingDown => node
             .standby()

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hstore_client::{Address, AdminClient};
 
-use super::admin_credentials::auth_request;
+use super::admin_credentials;
 
 static EXPLICIT: Mutex<BTreeSet<Address>> = Mutex::new(BTreeSet::new());
 
@@ -29,7 +29,7 @@ pub(super) fn inherit<'a>(node: &AdminClient, members: impl Iterator<Item = &'a 
 
 /// Returns `host` with `http://` if a password may go there in plaintext.
 pub(crate) fn with_scheme(host: &str) -> String {
-    if is_chosen(host) && !host.contains("://") && auth_request().is_some() {
+    if is_chosen(host) && !host.contains("://") && admin_credentials::user().is_some() {
         return format!("http://{host}");
     }
     host.to_owned()

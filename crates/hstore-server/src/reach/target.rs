@@ -11,11 +11,12 @@ use std::time::Duration;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_client::v1::Member;
 use hstore_client::{Address, MemberRef};
+use hstore_core::error::IoContext as _;
 use hstore_core::id::ClusterId;
 use hstore_node::Identity;
 use hstore_runtime::{StartRecord, data_dir};
 use hstore_term::text::split_list;
-use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
+use hstore_term::{CommandError, ErrorCode, command_error, output};
 use tokio::time::timeout;
 
 use super::connect::resolve_host;

@@ -4,16 +4,18 @@
 use std::path::Path;
 
 use hstore_client::local::{Registry, RunningNode};
+use hstore_core::error::IoContext as _;
 use hstore_runtime::data_dir::{self, StartMode, lock_error};
 use hstore_runtime::telemetry::logging;
-use hstore_runtime::{StartRecord, abort_on_panic, bootstrap};
+use hstore_runtime::{StartRecord, bootstrap};
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::{CommandError, command_error, output};
 
 use super::admission::{Admission, Admitted};
 use super::decision::{Decision, Refusal, decide};
 use super::directory::Directory;
 use super::options::{EtcdStart, ServeOptions};
+use super::panics::abort_on_panic;
 use super::plan::preflight::Preflight;
 use super::plan::{Planner, StartPlan};
 use super::progress::Progress;
@@ -254,7 +256,7 @@ async fn plan_and_lock(
                 return Err(command_error!(DataInUse, "the data directory {} keeps being modified",
                         plan.location.data.display()));
             }
-            Err(error) => return Err(lock_error(&error, registry)),
+            Err(error) => return Err(lock_error(&error, registry).into()),
         }
     }
 }

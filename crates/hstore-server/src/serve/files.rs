@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::{fs, io};
 
+use hstore_core::error::IoContext as _;
 use hstore_runtime::StartRecord;
 use hstore_storage::os::replace_file;
 use hstore_storage::store::InitialSegments;
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 
 /// The subdirectory in which etcd keeps its data.
 pub(super) const MEMBER: &str = "member";
@@ -34,7 +35,7 @@ pub(super) const NODE_ENTRIES: [&str; 9] = [
 ];
 
 pub(super) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
-    replace_file(path, text.as_bytes()).io_context(path.display())
+    Ok(replace_file(path, text.as_bytes()).io_context(path.display())?)
 }
 
 /// Durably removes an entry of `dir`, if it exists.
@@ -46,9 +47,9 @@ pub(super) fn remove(dir: &Path, name: &str) -> Result<(), CommandError> {
         fs::remove_file(&path)
     } {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed
+        removed => Ok(removed
             .and_then(|()| fs::File::open(dir)?.sync_all())
-            .io_context(path.display()),
+            .io_context(path.display())?),
     }
 }
 
@@ -64,9 +65,9 @@ pub(super) fn move_entries(from: &Path, to: &Path, names: &[&str]) -> Result<(),
         }
         Ok(())
     };
-    move_all().io_context(format!(
+    Ok(move_all().io_context(format!(
         "cannot move files from {} to {}",
         from.display(),
         to.display()
-    ))
+    ))?)
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fmt, io};
 
+use hstore_core::error::IoContext as _;
 use hstore_etcd_snapshot::Fingerprint;
 use hstore_runtime::random::random_nonzero;
 use hstore_storage::os::MirroredFile;
-use hstore_term::{CommandError, IoContext as _, command_error};
+use hstore_term::{CommandError, command_error};
 use serde::{Deserialize, Serialize};
 
 use super::files::{NODE_ENTRIES, move_entries};
@@ -95,8 +96,9 @@ impl Record {
             record: self,
         });
         let path = data.join(FILE.name);
-        FILE.write(data, &json.expect("the record serializes"))
-            .io_context(path.display())
+        Ok(FILE
+            .write(data, &json.expect("the record serializes"))
+            .io_context(path.display())?)
     }
 
     /// Returns the other member that may count this one's vote, and so relies on its fence.

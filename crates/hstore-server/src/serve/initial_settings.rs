@@ -76,7 +76,7 @@ pub(super) async fn apply(
         .into_keys()
         .collect();
     tracing::info!(settings = names.join(", "), "stored the initial settings");
-    record.write(data)
+    Ok(record.write(data)?)
 }
 
 async fn commit(node: &Node, record: &StartRecord, deadline: Instant) -> Result<(), CommandError> {

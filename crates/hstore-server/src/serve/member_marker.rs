@@ -8,11 +8,12 @@
 use std::path::Path;
 use std::{fs, io};
 
+use hstore_core::error::IoContext as _;
 use hstore_etcd_snapshot::is_etcd_directory;
 use hstore_runtime::data_dir::{ETCD_KEPT, has_member_files};
 use hstore_runtime::random::random_nonzero;
 use hstore_runtime::recovery::keep_owner;
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 
 use super::fence_file::{FENCE, is_fenced, keep_etcd_out};
 use super::files::{self, MEMBER, NODE_ENTRIES, move_entries};

@@ -19,6 +19,7 @@
 //! - `join` contacts an existing cluster, and `waiting` serves the ports until there is one.
 //! - `security` provides the TLS configuration.
 //! - `gate` and `shutdown_request` let any task refuse clients or stop the node.
+//! - `panics` ends the process after a violated invariant.
 //! - `progress` and `supervisor` report to the process that started this one.
 //!
 //! Invariants:
@@ -42,6 +43,7 @@ mod join;
 pub(crate) mod member_marker;
 mod open_files;
 mod options;
+mod panics;
 mod plan;
 mod progress;
 pub(crate) mod recover;

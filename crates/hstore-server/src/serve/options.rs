@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_client::Dial;
+use hstore_core::error::IoContext as _;
 use hstore_runtime::data_dir::StartMode;
 use hstore_storage::disk::Disk;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 use hstore_tls::JoinToken;
 
 use super::formation_record::Listed;
@@ -70,9 +71,9 @@ impl EtcdStart {
         let Some(dir) = &self.wal_dir else {
             return Ok(());
         };
-        std::path::absolute(dir)
+        Ok(std::path::absolute(dir)
             .and_then(|dir| hstore_node::record_etcd_wal_dir(&OsDisk::new(), data, &dir))
-            .io_context(format!("cannot record --wal-dir in {}", data.display()))
+            .io_context(format!("cannot record --wal-dir in {}", data.display()))?)
     }
 }
 

@@ -9,11 +9,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_node::{Identity, SET_ASIDE_PREFIXES};
 use hstore_runtime::data_dir::read_identity;
 use hstore_runtime::replay_target;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use hstore_term::{CommandError, Exit, command_error, output};
 
 use super::errors::REJOIN_HINT;
 use super::security::certificates;
@@ -99,7 +100,7 @@ pub(super) fn remove_keys(data: &Path, identity: &Identity) -> Result<(), Comman
         return Err(keys_remain(data, &failures.join(", ")));
     }
     tracing::info!("removed the cluster's keys from the data directory");
-    create(data, &keyless_path(data, identity)).io_context(data.display())
+    Ok(create(data, &keyless_path(data, identity)).io_context(data.display())?)
 }
 
 /// Returns the error of a removed node that may have left keys in `places`.

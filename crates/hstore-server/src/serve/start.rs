@@ -195,7 +195,9 @@ fn undo_rename(error: CommandError, location: &NodeLocation, record: &StartRecor
             if previous.name != record.name && error.code == ErrorCode::InvalidConfig =>
         {
             let conflict = CommandError::new(ErrorCode::Conflict, error.message());
-            previous.write(&location.data).err().unwrap_or(conflict)
+            previous
+                .write(&location.data)
+                .map_or_else(Into::into, |()| conflict)
         }
         _ => error,
     }

@@ -71,6 +71,8 @@ impl Sources {
         let forgotten: Vec<&str> = forget.iter().flat_map(|it| split_list(&it.value)).collect();
         let is_forgotten = |name| forgotten.contains(&name) || forgotten.contains(&ALL);
 
+        // A credential admits someone, so it is not kept. Dropping it must not also drop the
+        // protection that it turned on, so that protection is recorded by its own name.
         for (credential, implied) in CREDENTIALS {
             if is_forgotten(implied) {
                 recorded.retain(|key, _| key.name != credential);
@@ -82,6 +84,8 @@ impl Sources {
                 recorded.set(key, "true", origin);
             }
         }
+        // Only the first arm removes a protection from a native start, and it needs `forget`. The
+        // given settings are merged over the rest, so an explicit value still wins.
         recorded.retain(|key, entry| match reuse {
             _ if key.protects && is_forgotten(key.name) => false,
             Reuse::Everything => true,

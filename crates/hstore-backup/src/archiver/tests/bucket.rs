@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use hstore_core::error::CodedError;
 use hstore_storage::store::RecordReader;
-use hstore_term::CommandError;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -48,12 +48,12 @@ impl Bucket {
     }
 
     /// Opens a copy of the current contents.
-    pub(super) async fn archive(&self) -> Result<Archive, CommandError> {
+    pub(super) async fn archive(&self) -> Result<Archive, CodedError> {
         Archive::from_target(Target::from_store(Arc::new(self.objects.fork()))).await
     }
 
     /// Restores a point, and returns every value in the history of the new data directory.
-    pub(super) async fn restore(&self, point: RestorePoint) -> Result<Vec<Bytes>, CommandError> {
+    pub(super) async fn restore(&self, point: RestorePoint) -> Result<Vec<Bytes>, CodedError> {
         let data = tempfile::tempdir().unwrap();
         restore_to(&data, &self.archive().await?, point).await?;
         let entries = std::fs::read_dir(data.path().join("snapshots")).unwrap();

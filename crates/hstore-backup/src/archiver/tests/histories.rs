@@ -28,9 +28,9 @@ async fn rewrite_last_segment(bucket: &Bucket, change: fn(&mut Segment)) {
 
 async fn assert_rejected(bucket: &Bucket, reason: &str) {
     let error = bucket.restore(RestorePoint::Latest).await.unwrap_err();
-    assert!(error.message().contains(reason), "{error}");
+    assert!(error.message.contains(reason), "{error}");
     let problems = verify(&bucket.archive().await.unwrap()).await;
-    assert_eq!(problems[0].message(), error.message());
+    assert_eq!(problems[0].message, error.message);
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl Model {
         let mut problems = verify(&self.bucket.archive().await.unwrap()).await;
         // A log that was purged during an outage leaves a gap too.
         let has_gap = self.lost_at.is_some() || writer.status().gap.is_some();
-        problems.retain(|it| !(has_gap && it.message().contains("lacks log entries")));
+        problems.retain(|it| !(has_gap && it.message.contains("lacks log entries")));
         assert_eq!(problems, []);
     }
 
@@ -175,7 +175,10 @@ impl Model {
         }
     }
 
-    async fn restore(&self, point: RestorePoint) -> Result<Vec<Bytes>, hstore_term::CommandError> {
+    async fn restore(
+        &self,
+        point: RestorePoint,
+    ) -> Result<Vec<Bytes>, hstore_core::error::CodedError> {
         let restored = self.bucket.restore(point).await?;
         let mut histories = self.writers.iter().map(|it| it.1.history());
         assert!(

@@ -35,7 +35,11 @@ pub(super) async fn run(context: &Context, args: &Doctor) -> Result<Data, Failur
         facts.set_local_disk(path.clone(), disk);
     }
     let diagnosis = Diagnosis::new(facts);
-    let exit = diagnosis.worst().map_or(Exit::Ok, Severity::exit);
+    let exit = match diagnosis.worst() {
+        None | Some(Severity::Note) => Exit::Ok,
+        Some(Severity::Problem) => Exit::Failure,
+        Some(Severity::Outage) => Exit::Unavailable,
+    };
     let data = Data::Diagnosis(Box::new(diagnosis));
     if exit == Exit::Ok {
         return Ok(data);

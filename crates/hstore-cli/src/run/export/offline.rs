@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgAction, Args};
 use hstore_client::KeyValue;
+use hstore_core::error::CodedError;
 use hstore_core::record::Record;
 use hstore_term::CommandError;
 
@@ -60,6 +61,12 @@ pub enum ExportStop {
 impl From<CommandError> for ExportStop {
     fn from(error: CommandError) -> ExportStop {
         ExportStop::Failed(error)
+    }
+}
+
+impl From<CodedError> for ExportStop {
+    fn from(error: CodedError) -> ExportStop {
+        ExportStop::Failed(error.into())
     }
 }
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 use hstore_backup::restore::timestamp;
 use hstore_client::v1::LogLine;
 use hstore_client::{AdminClient, MemberRef};
+use hstore_core::error::IoContext as _;
 use hstore_runtime::StartRecord;
 use hstore_runtime::telemetry::logging;
-use hstore_term::{CommandError, ErrorCode, Exit, IoContext as _, command_error, escape, output};
+use hstore_term::{CommandError, ErrorCode, Exit, command_error, escape, output};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -78,9 +79,9 @@ pub(super) async fn run(args: &Logs, output: Output) -> Result<Exit, CommandErro
     let error = printer
         .error
         .filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
-    error
+    Ok(error
         .map_or(Ok(Exit::Ok), Err)
-        .io_context("standard output")
+        .io_context("standard output")?)
 }
 
 async fn print_file(data: &Path, args: &Logs, printer: &mut Printer) -> Result<(), CommandError> {

@@ -50,7 +50,9 @@ impl Cluster {
                 "correct --endpoints",
             );
         }
-        let mut members = report.require("health", seed.members().await)?.members;
+        let mut members = report
+            .require("health", seed.members().await.map_err(Into::into))?
+            .members;
         members.sort_by_key(|it| (!it.is_learner, it.id == status.leader, name(it)));
         report.require(
             "voters",

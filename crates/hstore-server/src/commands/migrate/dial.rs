@@ -77,9 +77,10 @@ impl Dialer {
             EtcdMember::connect(url, &files, tls, admin_credentials::auth_request()).await
         };
         let first = connect(self.identities.first().cloned().unwrap_or_default()).await;
-        match self.identities.get(1) {
+        let member = match self.identities.get(1) {
             Some(second) if first.is_err() => connect(second.clone()).await.or(first),
             _ => first,
-        }
+        };
+        Ok(member?)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use hstore_core::auth::TokenKey;
+use hstore_core::error::{CodedError, IoContext as _};
 use hstore_etcd_snapshot::{Contents, EtcdSnapshot};
 use hstore_import::EtcdMember;
 use hstore_runtime::bootstrap::DataDirBuilder;
@@ -13,7 +14,7 @@ use hstore_runtime::data_dir::DataDirOptions;
 use hstore_runtime::scratch::Scratch;
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output, phrase};
+use hstore_term::{CommandError, ErrorCode, command_error, output, phrase};
 use serde_json::json;
 
 use super::report::Report;
@@ -116,7 +117,7 @@ fn sync_time(dir: &Path) -> io::Result<Duration> {
 }
 
 /// The disk may be etcd's, so the rehearsal leaves at least half of its free space.
-fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
+fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CodedError> {
     let shown = dir.display();
     let free = OsDisk.free_bytes(dir).io_context(&shown)?;
     let needed = EtcdData::needed_bytes(database_bytes).saturating_mul(2);
@@ -126,7 +127,7 @@ fn check_space(dir: &Path, database_bytes: u64) -> Result<(), CommandError> {
     let free = output::bytes(free);
     let needed = output::bytes(needed);
     let message = format!("the rehearsal needs {needed}, but {shown} has {free} free");
-    Err(CommandError::new(ErrorCode::DiskFull, message).hint(DIR_HINT))
+    Err(CodedError::new(ErrorCode::DiskFull, message).hint(DIR_HINT))
 }
 
 /// Converts and deletes `file`. Returns its contents, warnings about what changes, and the time of

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use hstore_client::{AdminClient, AdminError};
+use hstore_client::AdminClient;
 use hstore_core::auth::ROOT_USER;
+use hstore_core::error::CodedError;
 use hstore_proto::hstore::v1::CredentialInfo;
 use hstore_proto::hstore::v1::ListCredentialsResponse;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
@@ -40,7 +41,7 @@ pub(crate) async fn run(command: CertificateCommand, output: Output) -> Result<E
 /// Returns all credentials, and the serial numbers of those from the current CA.
 pub(super) async fn list_with_current(
     node: &AdminClient,
-) -> Result<(ListCredentialsResponse, BTreeSet<u64>), AdminError> {
+) -> Result<(ListCredentialsResponse, BTreeSet<u64>), CodedError> {
     let all = node.list_credentials().await?;
     let current = node.credentials_of_current_ca().await?;
     Ok((all, current.iter().map(|it| it.serial).collect()))

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 
 use hstore_client::AdminClient;
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_proto::hstore::v1::IssueCredentialsResponse;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
-use hstore_term::{CommandError, Exit, IoContext as _, command_error, output};
+use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
 use super::{format_serial, relative_time};
@@ -147,14 +148,14 @@ pub(super) fn prepare_dir(dir: &Path) -> Result<(), CommandError> {
         let error = command_error!(Conflict, "{} is not empty", dir.display());
         return Err(error.hint("move it away, or choose another directory with --dir"));
     }
-    fs::set_permissions(dir, Permissions::from_mode(0o700)).io_context(dir.display())
+    Ok(fs::set_permissions(dir, Permissions::from_mode(0o700)).io_context(dir.display())?)
 }
 
 pub(super) fn write_new(path: &Path, contents: &str) -> Result<(), CommandError> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| file.write_all(contents.as_bytes()));
-    written.io_context(path.display())
+    Ok(written.io_context(path.display())?)
 }
 
 /// Returns one line for each kind of client.

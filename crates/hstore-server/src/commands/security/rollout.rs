@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use hstore_client::AdminClient;
 use hstore_client::MemberRef;
-use hstore_client::{AdminClient, AdminError};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_proto::hstore::v1::GetTrustResponse;
 use hstore_proto::hstore::v1::change_trust_request::Step;
@@ -69,7 +70,7 @@ impl Members {
     /// Sends a request that is safe to repeat to each member in turn, until one confirms it.
     pub(super) async fn submit<T>(
         &self,
-        request: impl AsyncFn(&AdminClient) -> Result<T, AdminError>,
+        request: impl AsyncFn(&AdminClient) -> Result<T, CodedError>,
         deadline: Instant,
     ) -> Result<(AdminClient, T), CommandError> {
         for member in self.members.iter().cycle() {

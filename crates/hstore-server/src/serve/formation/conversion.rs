@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use hstore_core::error::IoContext as _;
 use hstore_core::id::LogIndex;
 use hstore_core::machine::Machine;
 use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::os::OsDisk;
 use hstore_storage::store::{InitialSegments, StoreFault};
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 
 use super::etcd_data::refuse;
 use crate::ports::Ports;
@@ -88,7 +89,7 @@ impl Conversion {
         disk.rename(&self.cleanup.data.join(SEGMENTS), &dir)
             .and_then(|()| disk.sync_dir(&builder.data))
             .io_context(dir.display())?;
-        builder.write_identity(&initial)
+        Ok(builder.write_identity(&initial)?)
     }
 
     /// Leaves the segments to the node that joins, which then receives only the others.

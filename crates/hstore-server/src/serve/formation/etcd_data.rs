@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hstore_core::auth::{Auth, TokenKey};
+use hstore_core::error::IoContext as _;
 use hstore_core::machine::Machine;
 use hstore_etcd_snapshot::{
     Checksums, Contents, Error, EtcdDirectory, EtcdSnapshot, Summary, is_etcd_directory,
@@ -19,7 +20,7 @@ use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_runtime::data_dir::{DataDirOptions, ETCD_KEPT, same_dir};
 use hstore_storage::disk::Disk as _;
 use hstore_storage::os::OsDisk;
-use hstore_term::{CommandError, ErrorCode, IoContext as _, command_error, output};
+use hstore_term::{CommandError, ErrorCode, command_error, output};
 
 use super::conversion::Conversion;
 use super::fence;

@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::discovery::Candidate;
 use futures::future::join_all;
+use hstore_client::Credentials;
 use hstore_client::v1::{EnrollResponse, ProbeResponse};
-use hstore_client::{AdminClient, AdminError, CLIENT_PORT, Race, Tls, UNKNOWN_CA_HINT};
+use hstore_client::{AdminClient, CLIENT_PORT, Race, Tls, UNKNOWN_CA_HINT};
+use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
 use hstore_core::peer_url::{host_port, is_url, uses_tls, with_scheme};
-use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Port, Security, Trust};
 use tokio::time::timeout;
 
+use crate::discovery::Candidate;
 use crate::reach::connect::resolve_host;
 use crate::reach::discover::ClusterView;
 use crate::serve::security::certificates::use_provisionally;
@@ -301,9 +302,9 @@ fn with_scheme_of(source: &str, address: &str) -> String {
 pub(super) async fn connect_with(
     host: &str,
     tls: Option<&Tls>,
-    login: Option<AuthenticateRequest>,
+    login: Option<Credentials>,
 ) -> Result<AdminClient, CommandError> {
-    let mut last_error = AdminError::unreachable(host, "the name resolves to no address");
+    let mut last_error = CodedError::unreachable(host, "the name resolves to no address");
     let mut attempts = Vec::new();
     let scheme = if tls.is_none() && host.starts_with("http://") {
         "http://"
@@ -337,7 +338,7 @@ async fn probe(
             .probe()
             .await
     };
-    let timed_out = |_elapsed| Err(AdminError::unreachable(host, "the request timed out"));
+    let timed_out = |_elapsed| Err(CodedError::unreachable(host, "the request timed out"));
     Ok(timeout(PROBE_TIMEOUT, request)
         .await
         .unwrap_or_else(timed_out)?)

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use hstore_client::AdminClient;
+use hstore_client::Credentials;
 use hstore_core::auth::ROOT_USER;
-use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::CommandError;
 use hstore_tls::{Port, Security};
 
 use super::enroll::connect_with;
-use crate::reach::admin_credentials::auth_request;
+use crate::reach::admin_credentials;
 use crate::reach::connect::{connect, has_certificates, has_credentials};
 use crate::serve::security::required_auth::read_password_text;
 use crate::settings::Settings;
@@ -47,14 +47,11 @@ impl RootLogin {
         let Some(file) = &self.password_file else {
             // A user who gives only a password relies on the node's certificates.
             if tls.is_some() && !has_certificates() {
-                return connect_with(&host, tls.as_ref(), auth_request()).await;
+                return connect_with(&host, tls.as_ref(), admin_credentials::user()).await;
             }
             return connect(&host).await;
         };
-        let login = AuthenticateRequest {
-            name: ROOT_USER.to_owned(),
-            password: read_password_text(file)?.to_string(),
-        };
+        let login = Credentials::new(ROOT_USER, &read_password_text(file)?);
         connect_with(&host, tls.as_ref(), Some(login)).await
     }
 }

@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use hstore_client::local::Registry;
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_node::{Identity, Stage};
 use hstore_runtime::StartRecord;
 use hstore_runtime::data_dir::{self, NodeLocation, SearchContext, StartMode};
-use hstore_term::{CommandError, IoContext as _, command_error};
+use hstore_term::{CommandError, command_error};
 use hstore_tls::{JoinToken, Security};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -201,8 +202,10 @@ impl Planner<'_> {
             ..location
         });
         chosen.map_err(|error| match error.code {
-            ErrorCode::InvalidArgument if *self.mode == StartMode::Start => with_fresh_start(error),
-            _ => error,
+            ErrorCode::InvalidArgument if *self.mode == StartMode::Start => {
+                with_fresh_start(error.into())
+            }
+            _ => error.into(),
         })
     }
 

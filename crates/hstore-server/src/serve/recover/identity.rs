@@ -23,7 +23,7 @@ pub(super) fn member_identity(data: &Path) -> Result<Identity, CommandError> {
     check_not_etcd(data)?;
     match read_identity(data) {
         Ok(Some(identity)) if identity.stage != Stage::Unassigned => return Ok(identity),
-        Err(error) if error.code != ErrorCode::DataCorrupt => return Err(error),
+        Err(error) if error.code != ErrorCode::DataCorrupt => return Err(error.into()),
         _ if has_member_files(data) => return reconstruct(data),
         _ => {}
     }

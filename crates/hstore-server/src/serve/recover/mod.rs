@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use hstore_backup::restore::Newest;
 use hstore_client::local::Registry;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::Term;
 use hstore_node::Stage;
 use hstore_runtime::data_dir::{has_member_files, lock_error, read_identity};
@@ -31,7 +32,7 @@ use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_storage::snapshot;
 use hstore_storage::store::StoreError;
-use hstore_term::{CommandError, Exit, IoContext as _, command_error, output, prompt};
+use hstore_term::{CommandError, Exit, command_error, output, prompt};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
@@ -105,10 +106,10 @@ pub(crate) fn record_forced(data: &Path, is_set: bool) -> Result<(), CommandErro
         return Ok(());
     }
     if !is_set {
-        return fs::remove_file(&marker).io_context(marker.display());
+        return Ok(fs::remove_file(&marker).io_context(marker.display())?);
     }
     let mark = File::create(&marker).and_then(|_file| OsDisk::new().sync_dir(data));
-    mark.io_context(marker.display())
+    Ok(mark.io_context(marker.display())?)
 }
 
 /// Recovers a locked directory. Returns the assessment as JSON, or `None` if an earlier run has
@@ -119,7 +120,7 @@ async fn recover(
     output: Output,
 ) -> Result<Option<Value>, CommandError> {
     if recovery::is_committed(data) {
-        return recovery::install(data).map(|()| None);
+        return Ok(recovery::install(data).map(|()| None)?);
     }
     let survivor = read(data, args)?;
     if !survivor.is_damaged
@@ -208,7 +209,7 @@ fn wait_for_lock<T>(try_lock: impl Fn() -> Result<T, LockError>) -> Result<T, Co
             Err(LockError::DataInUse { .. }) if Instant::now() < deadline => {
                 std::thread::sleep(LOCK_TIMEOUT / 50);
             }
-            result => return result.map_err(|e| lock_error(&e, &Registry::for_current_user())),
+            result => return Ok(result.map_err(|e| lock_error(&e, &Registry::for_current_user()))?),
         }
     }
 }

@@ -10,14 +10,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::{LogId, LogIndex};
 use hstore_node::{Replay, ReplayError, ReplayTarget};
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store::{ApplyItem, StoreError, resolve_manifest, salvage_segments};
 use hstore_storage::wal::WalReader;
+use hstore_term::CommandError;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, IoContext as _};
 
 use super::losses::{Losses, LostEntries};
 use super::sources::Sources;

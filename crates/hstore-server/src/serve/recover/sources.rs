@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::{ClusterId, LogId, LogIndex, Term};
 use hstore_node::{Identity, Stage, is_vote_outdated};
 use hstore_runtime::replay_target;
@@ -16,7 +17,7 @@ use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::{self, SnapshotHeader};
 use hstore_storage::store::{LogRange, Store, StoreConfig, StoreError, StoreLimits};
 use hstore_storage::wal::{Salvage, WalError, WalReader};
-use hstore_term::{CommandError, IoContext as _};
+use hstore_term::CommandError;
 
 use super::survivor::damaged;
 
@@ -229,7 +230,7 @@ impl Sources {
         {
             self.add_base(path, &header);
         }
-        fs::remove_dir_all(&copy).io_context(copy.display())
+        Ok(fs::remove_dir_all(&copy).io_context(copy.display())?)
     }
 
     fn add_base(&mut self, path: PathBuf, header: &SnapshotHeader) {

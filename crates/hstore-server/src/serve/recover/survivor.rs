@@ -10,6 +10,7 @@ use hstore_api::TLS_MIGRATION;
 use hstore_backup::restore::bump_error;
 use hstore_core::auth::TokenKey;
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_core::id::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use hstore_core::machine::Machine;
 use hstore_core::membership::{Member, Membership};
@@ -20,7 +21,7 @@ use hstore_runtime::recovery::{Staging, keep_owner};
 use hstore_runtime::{StartRecord, replay_target};
 use hstore_storage::store::{NewCluster, Store};
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, IoContext as _, command_error, output};
+use hstore_term::{CommandError, command_error, output};
 use hstore_tls::{TlsMode, Trust};
 
 use super::identity::UNKNOWN_NODE;
@@ -71,7 +72,9 @@ impl Survivor {
         if identity.node == UNKNOWN_NODE {
             sources.note("the identity is lost, so the cluster may get a new name");
         }
-        let rebuilt = rebuild(&mut sources, &|| replay_target(staging.path(), new_cluster));
+        let rebuilt = rebuild(&mut sources, &|| {
+            Ok(replay_target(staging.path(), new_cluster)?)
+        });
         for damage in &sources.damage {
             output::eprint_line(format_args!("warning: {damage}"));
         }

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use hstore_core::auth::ROOT_USER;
 use hstore_core::error::ErrorCode;
+use hstore_core::error::IoContext as _;
 use hstore_core::trust::TrustDocument;
 use hstore_node::Identity;
 use hstore_storage::os::{MirroredFile, replace_file};
-use hstore_term::{CommandError, IoContext as _, command_error};
+use hstore_term::{CommandError, command_error};
 use hstore_tls::{NodeNames, Security, Supplied, TlsMode, Trust};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -142,7 +143,7 @@ pub(crate) fn restore_trust(data: &Path, document: &TrustDocument) -> Result<(),
         }
         File::open(&dir)?.sync_all()
     };
-    restore().io_context(dir.display())
+    Ok(restore().io_context(dir.display())?)
 }
 
 fn encode(version: u64, trust: &Trust) -> String {

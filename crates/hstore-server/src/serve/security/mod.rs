@@ -172,6 +172,9 @@ pub(super) fn check(
         return invalid("an https peer listener needs a certificate", hint);
     }
     let admits_any_peer = supplied.peer.is_some_and(|peer| peer.trusted_ca.is_none());
+    // This runs before any port is bound, on the resolved addresses, so a host name or a wildcard
+    // cannot hide an exposed listener. TLS also implies authentication here: without `insecure`, a
+    // client without a certificate gets `Access::Anonymous`, which needs a token.
     for (purpose, ip) in exposed(hosts).filter(|_| !settings.insecure) {
         let flag = purpose.flag();
         let port = purpose.port();

@@ -11,10 +11,8 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::sync::{Mutex, PoisonError};
 use std::{panic, process};
 
+use hstore_storage::engine::sled::OPEN_THREAD_NAME;
 use hstore_term::{CommandError, output, sink};
-
-/// The name of the thread whose panics are recoverable.
-const ENGINE_OPEN: &str = "engine-open";
 
 type FailureSource = Box<dyn Fn() -> Option<FatalReport> + Send>;
 
@@ -23,13 +21,13 @@ static FAILURE_SOURCE: Mutex<Option<FailureSource>> = Mutex::new(None);
 
 /// The error with which the process exits, and how to report it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FatalReport {
+pub(crate) struct FatalReport {
     /// The error that stopped the node.
-    pub error: CommandError,
+    pub(crate) error: CommandError,
     /// Whether to print the error as JSON.
-    pub json: bool,
+    pub(crate) json: bool,
     /// Whether to log the error instead, because the log is the only output that is read.
-    pub log: bool,
+    pub(crate) log: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +41,7 @@ enum PanicKind {
 }
 
 /// Installs the panic hook.
-pub fn abort_on_panic() {
+pub(crate) fn abort_on_panic() {
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
@@ -95,7 +93,7 @@ fn print_panic(thread: Option<&str>, info: &panic::PanicHookInfo<'_>) {
 }
 
 /// Registers a callback that returns the error that stopped the node, if any.
-pub fn set_failure_source(failure: impl Fn() -> Option<FatalReport> + Send + 'static) {
+pub(crate) fn set_failure_source(failure: impl Fn() -> Option<FatalReport> + Send + 'static) {
     *FAILURE_SOURCE
         .lock()
         .unwrap_or_else(PoisonError::into_inner) = Some(Box::new(failure));
@@ -110,7 +108,7 @@ fn prior_failure() -> Option<FatalReport> {
 }
 
 fn classify(thread: Option<&str>, failure: impl FnOnce() -> Option<FatalReport>) -> PanicKind {
-    if thread == Some(ENGINE_OPEN) {
+    if thread == Some(OPEN_THREAD_NAME) {
         return PanicKind::Recoverable;
     }
     failure().map_or(PanicKind::Fatal, PanicKind::Secondary)
@@ -122,8 +120,8 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
     use std::time::{Duration, Instant};
 
-    use crate::telemetry::logging::{self, LogFormat};
     use hstore_core::error::ErrorCode;
+    use hstore_runtime::telemetry::logging::{self, LogFormat};
     use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
     use super::*;
@@ -141,14 +139,18 @@ mod tests {
         let cases = [
             (Some("sled-io-3"), None, PanicKind::Fatal),
             (None, None, PanicKind::Fatal),
-            (Some(ENGINE_OPEN), None, PanicKind::Recoverable),
+            (Some(OPEN_THREAD_NAME), None, PanicKind::Recoverable),
             (
                 Some("sled-io-3"),
                 Some(report()),
                 PanicKind::Secondary(report()),
             ),
             (None, Some(report()), PanicKind::Secondary(report())),
-            (Some(ENGINE_OPEN), Some(report()), PanicKind::Recoverable),
+            (
+                Some(OPEN_THREAD_NAME),
+                Some(report()),
+                PanicKind::Recoverable,
+            ),
         ];
         for (thread, failure, expected) in cases {
             assert_eq!(classify(thread, || failure), expected, "{thread:?}");
