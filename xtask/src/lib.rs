@@ -36,26 +36,26 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser};
 /// The forwarded tasks, as `(task, binary, summary)`.
 const TOOLS: &[(&str, &str, &str)] = &[
     ("bench", "hstore-bench", "Run one of the benchmarks"),
-    ("chaos", "hstore-chaos", "Inject faults into a real cluster"),
-    ("clients", "hstore-interop", "Run third-party clients"),
-    ("failover", "hstore-chaos", "Measure write downtime"),
-    ("host-faults", "hstore-chaos", "Test descriptors and clocks"),
+    ("chaos", "hstore-tools", "Inject faults into a real cluster"),
+    ("clients", "hstore-tools", "Run third-party clients"),
+    ("failover", "hstore-tools", "Measure write downtime"),
+    ("host-faults", "hstore-tools", "Test descriptors and clocks"),
     (
         "kubernetes",
-        "hstore-chaos",
+        "hstore-tools",
         "Run kube-apiserver under faults",
     ),
     ("local", "hstore-server", "Start three nodes and the shell"),
-    ("page-check", "hstore-interop", "Test the dashboard"),
-    ("rest-check", "hstore-interop", "Fuzz the REST API"),
-    ("sim", "hstore-sim-driver", "Run simulator seeds"),
+    ("page-check", "hstore-tools", "Test the dashboard"),
+    ("rest-check", "hstore-tools", "Fuzz the REST API"),
+    ("sim", "hstore-tools", "Run simulator seeds"),
     (
         "suites",
-        "hstore-interop",
+        "hstore-tools",
         "Run etcd's and Kubernetes' tests",
     ),
-    ("takeover", "hstore-chaos", "Replace etcd members in place"),
-    ("upgrade", "hstore-chaos", "Upgrade from the last release"),
+    ("takeover", "hstore-tools", "Replace etcd members in place"),
+    ("upgrade", "hstore-tools", "Upgrade from the last release"),
 ];
 
 /// Development and CI tasks for hstore.

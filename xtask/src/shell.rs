@@ -22,7 +22,7 @@ pub const BUILT_VARIABLE: &str = "XTASK_BINARIES_BUILT";
 const OPTIMIZED_PACKAGES: [&str; 4] = [
     "hstore-server",
     "hstore-cli",
-    "hstore-chaos",
+    "hstore-tools",
     "hstore-bench",
 ];
 

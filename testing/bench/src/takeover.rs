@@ -8,7 +8,7 @@ use hstore_harness::shell;
 use crate::runner::Runner;
 use crate::system::System;
 
-pub(crate) const TOOL: &str = "hstore-chaos";
+pub(crate) const TOOL: &str = "hstore-tools";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {

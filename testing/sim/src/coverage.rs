@@ -1,6 +1,6 @@
 //! Counts the results that a check could not verify, so that a run cannot pass by checking nothing.
 //!
-//! Invariant: every kind of result that is counted here has a limit in `hstore-sim-driver`, which
+//! Invariant: every kind of result that is counted here has a limit in `cargo xtask sim`, which
 //! rejects a kind that it does not know.
 
 use std::collections::BTreeMap;

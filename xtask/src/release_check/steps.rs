@@ -185,7 +185,7 @@ pub(super) fn all() -> Vec<Step> {
     };
     let interop = |name, task| {
         Step::new(name, task)
-            .packages(&["hstore-interop"])
+            .packages(&["hstore-tools"])
             .runs(Programs::Static)
     };
     let mut steps = vec![
@@ -237,7 +237,7 @@ pub(super) fn all() -> Vec<Step> {
     // The other runs of `chaos` cannot shift the clock of a static server.
     let clocks = Step::new("clocks", "chaos --duration 10m")
         .short("chaos --duration 1m --faults clock,kill");
-    steps.push(clocks.packages(&["hstore-chaos"]).runs(Programs::Dynamic));
+    steps.push(clocks.packages(&["hstore-tools"]).runs(Programs::Dynamic));
     steps
 }
 
@@ -253,21 +253,21 @@ fn soak_step(name: String, full: String) -> Step {
     }
     match task.split(' ').collect::<Vec<_>>()[..] {
         ["sim", "weather", ..] => step
-            .packages(&["hstore-sim-driver"])
+            .packages(&["hstore-tools"])
             .tests("hstore-e2e")
             .background(),
         ["sim", ..] => step
-            .packages(&["hstore-sim-driver", "hstore-sim"])
+            .packages(&["hstore-tools", "hstore-sim"])
             .background(),
         ["test", .., "restorable_archive_restores"] => step.tests("hstore-backup"),
         // A preloaded library makes sectors unreadable.
         ["test", .., "damage_matrix"] => step.tests("hstore-e2e").runs(Programs::Dynamic),
         ["test", ..] => step.tests("hstore-e2e").runs(Programs::Static),
         ["kubernetes", ..] => step
-            .packages(&["hstore-chaos"])
+            .packages(&["hstore-tools"])
             .paths(&["packaging/kubernetes.yaml"])
             .runs(Programs::Static),
-        _ => step.packages(&["hstore-chaos"]).runs(Programs::Static),
+        _ => step.packages(&["hstore-tools"]).runs(Programs::Static),
     }
 }
 
@@ -323,7 +323,7 @@ mod tests {
                 "packages lints kubelet soak-chaos-1 soak-damage",
             ),
             ("packaging/helm/values.yaml", "lints kubelet"),
-            ("testing/chaos/src/main.rs", "lints soak-chaos-1"),
+            ("testing/tools/src/main.rs", "lints soak-sim-1 soak-chaos-1"),
             ("testing/e2e/tests/it/main.rs", "lints soak-damage"),
             ("testing/sim/src/lib.rs", "lints soak-sim-1 soak-damage"),
             ("xtask/src/release_check/mod.rs", "lints"),

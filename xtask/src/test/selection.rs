@@ -68,7 +68,7 @@ const SLOW_TESTS: &[&str] = &[
 
 /// The tests that put a cluster under load, or keep several threads busy.
 const BUSY_TESTS: &[&str] = &[
-    "hstore-chaos::chaos ",
+    "hstore-tools::chaos ",
     "hstore-e2e::it damage_matrix::",
     "hstore-e2e::it demo::",
     "hstore-e2e::it kills::",

@@ -72,7 +72,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("hstore-links", &[]),
     // The protocol implementation is independent of the application (docs/adr/0015).
     ("hstore-http2", &[]),
-    // A replacement for a third-party crate (docs/adr/0001) must not depend on hstore.
     // The runner must compile quickly.
     ("xtask", &[]),
     // Tools run the binaries, and never depend on a node's internals.
@@ -82,15 +81,13 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("hstore-bench", &["hstore-harness"]),
     (
-        "hstore-chaos",
+        "hstore-tools",
         &["hstore-harness", "hstore-workload", "hstore-term"],
     ),
     (
         "hstore-fuzz",
         &["hstore-etcd-snapshot", "hstore-http2", "hstore-runtime"],
     ),
-    ("hstore-interop", &["hstore-harness"]),
-    ("hstore-sim-driver", &["hstore-harness"]),
     (
         "hstore-e2e",
         &["hstore-harness", "hstore-server", "hstore-sim"],

@@ -29,7 +29,7 @@ impl Run {
         let dir = TempDir::with_prefix("hstore-xtask-test-").unwrap();
         let temporary = dir.path().join("tmp");
         fs::create_dir(&temporary).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-chaos"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-tools"));
         command
             .args(["chaos", "--built", "--server"])
             .arg(hstore_harness::tools::under_test("hstore-server"))
@@ -102,7 +102,7 @@ fn unknown_fault_is_rejected_before_startup() {
 
 #[test]
 fn cluster_makes_progress_through_host_faults() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-chaos"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-tools"));
     command
         .args(["host-faults", "--server"])
         .arg(hstore_harness::tools::under_test("hstore-server"));

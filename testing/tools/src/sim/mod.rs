@@ -6,13 +6,6 @@
 //! - Invalid runs never count as passed, and too many invalid runs or unchecked results fail the
 //!   task.
 //! - A process that hangs is killed and counts as failed.
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    clippy::disallowed_methods,
-    reason = "a command-line tool that runs real processes on the real clock"
-)]
-#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a failing test may panic"))]
 
 mod detections;
 mod injected_bugs;
@@ -22,13 +15,12 @@ mod runner;
 mod totals;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
 use anyhow::{Result, bail};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Subcommand};
 use hstore_harness::{parallel, shell};
 
 use self::runner::{RunSpec, Simulator};
@@ -45,19 +37,6 @@ const ALL: &str = "all";
 
 /// Number of seeds between progress messages.
 const PROGRESS: usize = 100;
-
-#[derive(Parser)]
-#[command(bin_name = "cargo xtask")]
-enum Cli {
-    /// Run, record, replay or reduce simulator seeds.
-    Sim(Options),
-}
-
-fn main() -> ExitCode {
-    shell::exit_code(match Cli::parse() {
-        Cli::Sim(options) => run(&options),
-    })
-}
 
 /// Options of `sim`.
 #[derive(Args)]
@@ -289,15 +268,6 @@ fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn soak_runs_are_valid_command_lines() {
-        for run in xtask::soak::RUNS
-            .iter()
-            .filter(|run| run.starts_with("sim "))
-        {
-            Cli::try_parse_from(format!("xtask {run}").split(' ')).unwrap();
-        }
-    }
 
     #[test]
     fn parses_one_regression_per_line() {

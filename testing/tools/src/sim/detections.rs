@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn file_lists_every_bug_once() {
-        let list = Detections::parse(include_str!("../../sim/planted.txt")).unwrap();
+        let list = Detections::parse(include_str!("../../../sim/planted.txt")).unwrap();
         let bugs: Vec<&str> = list.0.iter().map(|detection| detection.bug).collect();
         assert_eq!(bugs, injected_bugs::names().collect::<Vec<_>>());
     }
