@@ -49,11 +49,7 @@ const TOOLS: &[(&str, &str, &str)] = &[
     ("page-check", "hstore-tools", "Test the dashboard"),
     ("rest-check", "hstore-tools", "Fuzz the REST API"),
     ("sim", "hstore-tools", "Run simulator seeds"),
-    (
-        "suites",
-        "hstore-tools",
-        "Run etcd's and Kubernetes' tests",
-    ),
+    ("suites", "hstore-tools", "Run etcd's and Kubernetes' tests"),
     ("takeover", "hstore-tools", "Replace etcd members in place"),
     ("upgrade", "hstore-tools", "Upgrade from the last release"),
 ];

@@ -46,11 +46,11 @@ const OWN_RUNS: [&str; 5] = [
 ];
 
 /// Arguments of `cargo`. The test needs `.ci/install-tools patroni`.
-const PATRONI: &str = "test --workspace --test it -- --ignored patroni";
+const PATRONI: &str = "test --workspace --test processes -- --ignored patroni";
 
 /// Arguments of `cargo`. The tests print their counts and times, so they run one at a time.
 const DAMAGE_MATRIX: &str =
-    "test --workspace --test it -- --ignored --nocapture --test-threads=1 damage_matrix";
+    "test --workspace --test processes -- --ignored --nocapture --test-threads=1 damage_matrix";
 
 /// Options of `soak`.
 #[derive(clap::Args)]

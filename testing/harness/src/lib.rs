@@ -1,4 +1,7 @@
 //! Launches and controls local clusters for the end-to-end tests and the tools in `testing/`.
+//!
+//! A test has a [`world::World`], and a tool has a [`fleet::Fleet`]. Both start their processes
+//! through [`launch`] and [`process`].
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -24,6 +27,7 @@ pub mod process;
 pub mod tools;
 pub mod undecided;
 pub mod wait;
+pub mod world;
 
 use anyhow::Result;
 pub use xtask::{baseline, shell};

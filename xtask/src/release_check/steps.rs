@@ -186,6 +186,7 @@ pub(super) fn all() -> Vec<Step> {
     let interop = |name, task| {
         Step::new(name, task)
             .packages(&["hstore-tools"])
+            .paths(&["testing/interop"])
             .runs(Programs::Static)
     };
     let mut steps = vec![
@@ -256,9 +257,7 @@ fn soak_step(name: String, full: String) -> Step {
             .packages(&["hstore-tools"])
             .tests("hstore-e2e")
             .background(),
-        ["sim", ..] => step
-            .packages(&["hstore-tools", "hstore-sim"])
-            .background(),
+        ["sim", ..] => step.packages(&["hstore-tools", "hstore-sim"]).background(),
         ["test", .., "restorable_archive_restores"] => step.tests("hstore-backup"),
         // A preloaded library makes sectors unreadable.
         ["test", .., "damage_matrix"] => step.tests("hstore-e2e").runs(Programs::Dynamic),
@@ -324,7 +323,7 @@ mod tests {
             ),
             ("packaging/helm/values.yaml", "lints kubelet"),
             ("testing/tools/src/main.rs", "lints soak-sim-1 soak-chaos-1"),
-            ("testing/e2e/tests/it/main.rs", "lints soak-damage"),
+            ("testing/e2e/tests/processes/main.rs", "lints soak-damage"),
             ("testing/sim/src/lib.rs", "lints soak-sim-1 soak-damage"),
             ("xtask/src/release_check/mod.rs", "lints"),
         ] {

@@ -203,7 +203,7 @@ fn quick_and_slow_partition_the_tests() {
     };
     let programs = [
         program("hstore-core", true, &["a"]),
-        program("hstore-e2e::it", true, &["cli::a", "kills::a"]),
+        program("hstore-e2e::smoke", true, &["cli::a", "manual::recipes"]),
         program("hstore-bench", false, &["a"]),
     ];
     let selected = |quick, slow| {
@@ -216,8 +216,8 @@ fn quick_and_slow_partition_the_tests() {
         let names: Vec<_> = jobs.into_iter().map(|job| job.name).collect();
         (names.join(", "), left_out)
     };
-    let quick = "hstore-core a, hstore-e2e::it cli::a";
-    let slow = "hstore-e2e::it kills::a, hstore-bench a, doctests";
+    let quick = "hstore-core a, hstore-e2e::smoke cli::a";
+    let slow = "hstore-e2e::smoke manual::recipes, hstore-bench a, doctests";
     assert_eq!(selected(true, false), (quick.to_owned(), 2));
     assert_eq!(selected(false, true), (slow.to_owned(), 2));
     assert_eq!(selected(false, false), (format!("{quick}, {slow}"), 0));

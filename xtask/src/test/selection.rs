@@ -8,28 +8,12 @@ use super::pool::Load;
 use super::programs::Program;
 
 /// The integration test targets that `--quick` builds, beside the unit tests of every library.
-pub(super) const QUICK_TARGETS: &[&str] = &["client", "cluster", "command_line", "it"];
+pub(super) const QUICK_TARGETS: &[&str] = &["client", "cluster", "command_line", "it", "smoke"];
 
 const PROCESS_TESTS: &str = "hstore-e2e::";
 
-/// The process tests that `--quick` runs.
-const QUICK_PROCESS_TESTS: &[&str] = &[
-    "hstore-e2e::it auth::cli_requests_are_authenticated",
-    "hstore-e2e::it backup::restored_backup_forms_a_cluster",
-    "hstore-e2e::it cli::",
-    "hstore-e2e::it doctor::healthy_cluster",
-    "hstore-e2e::it kills::killed_leaders_and_killed_clusters",
-    "hstore-e2e::it lifecycle::cluster_resumes_after_stop_all",
-    "hstore-e2e::it lifecycle::start_and_two_joins",
-    "hstore-e2e::it local::second_run_resumes_the_cluster",
-    "hstore-e2e::it locks::lock_queues_waiters",
-    "hstore-e2e::it manual::tutorial_",
-    "hstore-e2e::it tls_lifecycle::removed_member_is_refused",
-    "hstore-e2e::it watch::cli_receives_all_events",
-];
-
-/// The other tests that `--quick` leaves out: those that need an outside program, and those that
-/// take several seconds of CPU time.
+/// The tests of those programs that `--quick` leaves out: those that need root or an outside
+/// program, and those that take several seconds of CPU time.
 const SLOW_TESTS: &[&str] = &[
     "hstore-api services::tests::kv_errors::txn_with_oversized_result",
     "hstore-api services::tests::range_stream::",
@@ -39,6 +23,11 @@ const SLOW_TESTS: &[&str] = &[
     "hstore-cli run::import::tests::config::continued_values",
     "hstore-cli::it import::memory_stays_below",
     "hstore-core::it sessions::state_with_full_sessions",
+    "hstore-e2e::smoke manual::configuration_guide",
+    "hstore-e2e::smoke manual::leak_guide",
+    "hstore-e2e::smoke manual::readme_and_tutorial",
+    "hstore-e2e::smoke manual::recipes",
+    "hstore-e2e::smoke manual::selective_recovery",
     "hstore-etcd-snapshot directory::tests::etcd::",
     "hstore-fuzz tests::",
     "hstore-http2::it against_h2::",
@@ -69,15 +58,16 @@ const SLOW_TESTS: &[&str] = &[
 /// The tests that put a cluster under load, or keep several threads busy.
 const BUSY_TESTS: &[&str] = &[
     "hstore-tools::chaos ",
-    "hstore-e2e::it damage_matrix::",
-    "hstore-e2e::it demo::",
-    "hstore-e2e::it kills::",
-    "hstore-e2e::it overload::",
-    "hstore-e2e::it power::",
-    "hstore-e2e::it ranges::",
-    "hstore-e2e::it real_input::",
-    "hstore-e2e::it worst_data::",
-    "hstore-e2e::it worst_input::",
+    "hstore-e2e::processes damage_matrix::",
+    "hstore-e2e::processes demo::",
+    "hstore-e2e::processes kills::",
+    "hstore-e2e::processes overload::",
+    "hstore-e2e::processes power::",
+    "hstore-e2e::processes ranges::",
+    "hstore-e2e::processes real_input::",
+    "hstore-e2e::processes worst_data::",
+    "hstore-e2e::processes worst_input::",
+    "hstore-e2e::smoke lifecycle::killed_",
 ];
 
 /// A process test is also busy if its name contains one of these.
@@ -96,11 +86,7 @@ fn is_listed(name: &str, list: &[&str]) -> bool {
 
 /// Returns whether `--quick` runs a test of a program that it builds.
 pub(super) fn is_quick(name: &str) -> bool {
-    if name.starts_with(PROCESS_TESTS) {
-        is_listed(name, QUICK_PROCESS_TESTS)
-    } else {
-        !is_listed(name, SLOW_TESTS)
-    }
+    !is_listed(name, SLOW_TESTS)
 }
 
 pub(super) fn load(name: &str) -> Load {
@@ -117,7 +103,7 @@ pub(super) fn load(name: &str) -> Load {
 
 /// Fails if a listed test no longer exists. Renaming it would otherwise change the selection.
 pub(super) fn check(programs: &[Program]) -> Result<()> {
-    for prefix in QUICK_PROCESS_TESTS.iter().chain(SLOW_TESTS) {
+    for prefix in SLOW_TESTS {
         let exists = programs.iter().any(|program| {
             let test = prefix.strip_prefix(&format!("{} ", program.name));
             test.is_some_and(|test| program.tests.iter().any(|it| it.starts_with(test)))

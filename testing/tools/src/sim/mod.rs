@@ -268,7 +268,6 @@ fn run_batch(simulator: &Simulator, options: &Options) -> Result<()> {
 mod tests {
     use super::*;
 
-
     #[test]
     fn parses_one_regression_per_line() {
         let text = "# what for\n\nswarm 24 # a join that never ended\netcd-20418 7\n";
