@@ -6,15 +6,20 @@
 use std::time::Duration;
 
 use hstore_proto::hstore::v1::Stamp;
-use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::tz::{AmbiguousOffset, Offset};
 
 use crate::units::parse_duration;
-use crate::zone::{self, Zone};
+use crate::zone;
 
 const MONTHS: &str =
     "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
 const DAY_US: u64 = 86_400_000_000;
+
+/// Returns the UTC offset of a local time, unless a change of the offset skips or repeats it.
+type Zone<'a> = &'a dyn Fn(DateTime) -> Option<Offset>;
 
 /// The reason why a text is not a point in time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,14 +45,14 @@ pub fn now() -> u64 {
 
 /// Formats a time as RFC 3339 in UTC.
 pub fn format(time_us: u64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_us) * 1000) else {
-        return format!("@{}", time_us / 1_000_000);
-    };
-    let year = time.year();
-    let month = u8::from(time.month());
-    let day = time.day();
-    let (hour, minute, second, micros) = time.to_hms_micro();
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
+    match timestamp(time_us) {
+        Some(time) => format!("{time:.6}"),
+        None => format!("@{}", time_us / 1_000_000),
+    }
+}
+
+fn timestamp(time_us: u64) -> Option<Timestamp> {
+    Timestamp::from_microsecond(time_us.try_into().ok()?).ok()
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
@@ -74,16 +79,20 @@ pub fn add_stamp(object: &mut serde_json::Value, stamp: &Stamp) {
 /// Parses a time of day with an optional date and UTC offset, `@SECONDS`, or a duration before
 /// `now_us` such as `10m ago` or `yesterday`. The defaults are today and the local time zone.
 pub fn parse(text: &str, now_us: u64) -> Result<u64, TimestampError> {
-    match parse_in(text, now_us, |_local| None) {
+    match parse_in(text, now_us, &|_local| None) {
         Err(TimestampError::NoOffset) => {
             let zone = zone::local().map_err(TimestampError::UnknownZone)?;
-            parse_in(text, now_us, zone)
+            let offset_at = |local| match zone.to_ambiguous_timestamp(local).offset() {
+                AmbiguousOffset::Unambiguous { offset } => Some(offset),
+                AmbiguousOffset::Gap { .. } | AmbiguousOffset::Fold { .. } => None,
+            };
+            parse_in(text, now_us, &offset_at)
         }
         result => result,
     }
 }
 
-fn parse_in(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
+fn parse_in(text: &str, now_us: u64, zone: Zone<'_>) -> Result<u64, TimestampError> {
     let text = text
         .trim()
         .trim_matches(['"', '[', ']'])
@@ -133,7 +142,7 @@ fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn parse_date_time(text: &str, now_us: u64, zone: Zone) -> Result<u64, TimestampError> {
+fn parse_date_time(text: &str, now_us: u64, zone: Zone<'_>) -> Result<u64, TimestampError> {
     let (before, clock, after) = split_at_clock(text).ok_or(TimestampError::Invalid)?;
     let mut date: Vec<&str> = before.split(['-', '/', ',', ' ']).collect();
     let mut offset = None;
@@ -145,8 +154,8 @@ fn parse_date_time(text: &str, now_us: u64, zone: Zone) -> Result<u64, Timestamp
             is_afternoon = Some(word == "pm");
         } else if number.starts_with(['+', '-']) && offset.is_none() {
             offset = Some(parse_offset(number).ok_or(TimestampError::Invalid)?);
-        } else if matches!(number, "" | "z") && offset.is_none_or(UtcOffset::is_utc) {
-            offset = Some(UtcOffset::UTC);
+        } else if matches!(number, "" | "z") && offset.is_none_or(|it| it == Offset::UTC) {
+            offset = Some(Offset::UTC);
         } else if is_digits(word) {
             date.push(word);
         } else if word.bytes().all(|byte| byte.is_ascii_lowercase()) && !has_zone_name {
@@ -159,31 +168,29 @@ fn parse_date_time(text: &str, now_us: u64, zone: Zone) -> Result<u64, Timestamp
     let time = parse_clock(clock, is_afternoon).ok_or(TimestampError::Invalid)?;
     let offset_at = |local| offset.or_else(|| zone(local).filter(|_| !has_zone_name));
     date.retain(|word| !word.is_empty());
-    let today = || today(now_us, offset_at);
+    let today = || today(now_us, &offset_at);
     let date = match date[..] {
         [] | ["today"] => today().ok_or(TimestampError::NoOffset)?.into(),
-        ["yesterday"] => today().ok_or(TimestampError::NoOffset)?.previous_day(),
+        ["yesterday"] => today().ok_or(TimestampError::NoOffset)?.yesterday().ok(),
         _ => parse_date(&date),
     };
-    let local = date.ok_or(TimestampError::Invalid)?.with_time(time);
+    let local = date.ok_or(TimestampError::Invalid)?.to_datetime(time);
     let offset = offset_at(local).ok_or(TimestampError::NoOffset)?;
-    let nanos = local.assume_offset(offset).unix_timestamp_nanos();
-    u64::try_from(nanos / 1000).map_err(|_before_1970| TimestampError::Invalid)
+    let time_us = offset.to_timestamp(local).map(Timestamp::as_microsecond);
+    let since_1970 = time_us.ok().and_then(|it| it.try_into().ok());
+    since_1970.ok_or(TimestampError::Invalid)
 }
 
 /// Returns the last date that has begun in a zone.
-fn today(now_us: u64, offset_at: impl Fn(PrimitiveDateTime) -> Option<UtcOffset>) -> Option<Date> {
-    let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_us) * 1000).ok()?;
-    let dates = [
-        now.date().next_day(),
-        Some(now.date()),
-        now.date().previous_day(),
-    ];
+fn today(now_us: u64, offset_at: Zone<'_>) -> Option<Date> {
+    let now = timestamp(now_us)?;
+    let date = Offset::UTC.to_datetime(now).date();
+    let dates = [date.tomorrow().ok(), Some(date), date.yesterday().ok()];
     dates.into_iter().flatten().find(|date| {
+        let midnight = date.at(0, 0, 0, 0);
         // Some zones change their offset at midnight, but none at noon.
-        let offset =
-            offset_at(date.midnight()).or_else(|| offset_at(date.with_hms(12, 0, 0).ok()?));
-        offset.is_some_and(|it| date.midnight().assume_offset(it) <= now)
+        let offset = offset_at(midnight).or_else(|| offset_at(date.at(12, 0, 0, 0)));
+        offset.is_some_and(|it| it.to_timestamp(midnight).is_ok_and(|start| start <= now))
     })
 }
 
@@ -210,12 +217,11 @@ fn parse_date(words: &[&str]) -> Option<Date> {
         [year, month, day] if year.len() == 4 && is_digits(year) => {
             (year, month.parse().ok()?, day)
         }
-        [day, month, year] if is_digits(day) => (year, find(MONTHS, month)? as u8 + 1, day),
-        [month, day, year] => (year, find(MONTHS, month)? as u8 + 1, day),
+        [day, month, year] if is_digits(day) => (year, find(MONTHS, month)? as i8 + 1, day),
+        [month, day, year] => (year, find(MONTHS, month)? as i8 + 1, day),
         _ => return None,
     };
-    let month = Month::try_from(month).ok()?;
-    Date::from_calendar_date(year.parse().ok()?, month, day.parse().ok()?).ok()
+    Date::new(year.parse().ok()?, month, day.parse().ok()?).ok()
 }
 
 fn parse_clock(text: &str, is_afternoon: Option<bool>) -> Option<Time> {
@@ -223,17 +229,17 @@ fn parse_clock(text: &str, is_afternoon: Option<bool>) -> Option<Time> {
     let (minute, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
     let hour = match (hour.parse().ok()?, is_afternoon) {
         (hour, None) => hour,
-        (hour @ 1..=12, Some(is_afternoon)) => hour % 12 + 12 * u8::from(is_afternoon),
+        (hour @ 1..=12, Some(is_afternoon)) => hour % 12 + 12 * i8::from(is_afternoon),
         (_, Some(_)) => return None,
     };
     let micros = parse_seconds(seconds)?;
     let second = (micros / 1_000_000).try_into().ok()?;
-    let micros = micros % 1_000_000;
-    Time::from_hms_micro(hour, minute.parse().ok()?, second, micros as u32).ok()
+    let nanos = (micros % 1_000_000 * 1000) as i32;
+    Time::new(hour, minute.parse().ok()?, second, nanos).ok()
 }
 
 /// Parses `+02:00`, `+0200`, `+02` or `+2`.
-fn parse_offset(text: &str) -> Option<UtcOffset> {
+fn parse_offset(text: &str) -> Option<Offset> {
     let (sign, digits) = text.split_at(1);
     let digits = digits.replacen(':', "", 1);
     let (hours, minutes) = match digits.len() {
@@ -243,8 +249,8 @@ fn parse_offset(text: &str) -> Option<UtcOffset> {
     };
     let sign = if sign == "-" { -1 } else { 1 };
     let hours: i8 = hours.parse().ok()?;
-    let minutes: i8 = minutes.parse().ok()?;
-    UtcOffset::from_hms(sign * hours, sign * minutes, 0).ok()
+    let minutes: i32 = minutes.parse().ok().filter(|it| *it < 60)?;
+    Offset::from_seconds(sign * (i32::from(hours) * 3600 + minutes * 60)).ok()
 }
 
 #[cfg(test)]
@@ -290,10 +296,8 @@ mod tests {
     }
 
     /// Two hours ahead of UTC. The hour from 02:00 occurs twice.
-    fn zone(local: PrimitiveDateTime) -> Option<UtcOffset> {
-        UtcOffset::from_hms(2, 0, 0)
-            .ok()
-            .filter(|_| local.hour() != 2)
+    fn zone(local: DateTime) -> Option<Offset> {
+        (local.hour() != 2).then_some(Offset::constant(2))
     }
 
     #[test]
@@ -312,7 +316,7 @@ mod tests {
             ("1w ago", now_us - 7 * DAY_US),
             ("2 weeks 1 hour ago", now_us - 14 * DAY_US - hour_us),
         ] {
-            assert_eq!(parse_in(text, now_us, zone), Ok(expected), "{text}");
+            assert_eq!(parse_in(text, now_us, &zone), Ok(expected), "{text}");
         }
     }
 
@@ -324,7 +328,7 @@ mod tests {
             "2030-05-17 14:30 CST",
             "14:30 CST",
         ] {
-            let result = parse_in(text, TIME_US, zone);
+            let result = parse_in(text, TIME_US, &zone);
             assert_eq!(result, Err(TimestampError::NoOffset), "{text}");
         }
     }

@@ -84,6 +84,16 @@ fn local_time_needs_a_known_zone() {
     let unknown = "the time zone of TZ=Asia/Tokio is unknown";
     get("Asia/Tokio", "2100-01-01 09:00").failed(2, unknown);
     get("Asia/Tokio", "09:00").failed(2, unknown);
+    for zone in [
+        "Asia",
+        "zone.tab",
+        "/dev/zero",
+        "CEST",
+        "+02:00",
+        "CET-1CEST,M3.5.0",
+    ] {
+        get(zone, "09:00").failed(2, "is unknown on this host");
+    }
     assert_eq!(get("Asia/Tokio", "0s ago").ok(), "v\n");
     let mut command = world.command(server_binary(), "restore archive --to-time 09:00");
     world
@@ -94,6 +104,9 @@ fn local_time_needs_a_known_zone() {
     let mut cases = vec![
         ("Asia/Tokio", "2100-01-01 09:00 +09:00"),
         ("UTC", "2100-01-01 00:00"),
+        ("", "2100-01-01 00:00"),
+        (":Etc/UTC", "2100-01-01 00:00"),
+        ("<+0530>-5:30", "2100-01-01 05:30"),
         ("JST-9", "2100-01-01 09:00"),
         ("CET-1CEST,M3.5.0,M10.5.0/3", "2100-01-01 01:00"),
     ];

@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -258,11 +257,7 @@ impl Writer {
 
 /// Returns the current time in RFC 3339 format.
 fn timestamp() -> String {
-    let now = OffsetDateTime::UNIX_EPOCH + hstore_term::clock::now();
-    let (year, month, day) = now.to_calendar_date();
-    let month = u8::from(month);
-    let (hour, minute, second, milli) = now.to_hms_milli();
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
+    hstore_term::timestamp::format_millis(hstore_term::clock::now().as_millis() as u64)
 }
 
 #[cfg(test)]
