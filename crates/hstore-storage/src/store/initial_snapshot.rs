@@ -1,5 +1,4 @@
-//! Inspects backups, and writes the initial snapshot of a new cluster from a backup or from
-//! imported records.
+//! Inspects backups, and writes the initial snapshot of a new cluster from imported records.
 //!
 //! Invariants:
 //! - Any snapshot written here can be opened by a store; invalid input is rejected.
@@ -78,39 +77,6 @@ pub fn inspect(reader: SnapshotReader) -> Result<Summary, StoreError> {
     Summary::read(reader, &|_bytes| {})
 }
 
-/// Writes the initial snapshot of a new cluster from another cluster's snapshot, which must have
-/// passed [`inspect`]. See [`Machine::into_new_cluster`] for `bump` and `compacted`.
-pub fn restore_snapshot(
-    reader: SnapshotReader,
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    cluster: &NewCluster,
-    bump: u64,
-    compacted: bool,
-) -> Result<(PathBuf, SnapshotHeader), StoreError> {
-    let mut parts = PartReader::new(reader);
-    let machine = read_state(&mut parts)?
-        .machine
-        .into_new_cluster(bump, compacted)
-        .ok_or_else(|| invalid_snapshot("the revision bump is too large"))?;
-    let (mut writer, header) = start_snapshot(disk, dir, cluster, &machine)?;
-    match copy_blocks(&mut parts, &mut writer) {
-        Ok(()) => Ok((writer.finish()?, header)),
-        Err(error) => {
-            // Report the original error even if the cleanup fails too.
-            let _removed = writer.abandon();
-            Err(error)
-        }
-    }
-}
-
-fn copy_blocks(parts: &mut PartReader, writer: &mut SnapshotWriter) -> Result<(), StoreError> {
-    while let Some(bytes) = parts.next_block()? {
-        snapshot_parts::write(writer, &Part::Block(bytes))?;
-    }
-    Ok(())
-}
-
 /// Writes the initial snapshot of a new cluster from imported records.
 pub struct InitialSnapshotWriter {
     writer: SnapshotWriter,
@@ -127,7 +93,9 @@ impl InitialSnapshotWriter {
         cluster: &NewCluster,
         machine: &Machine,
     ) -> Result<InitialSnapshotWriter, StoreFault> {
-        let (writer, header) = start_snapshot(disk, dir, cluster, machine)?;
+        let (header, state) = describe(cluster, machine);
+        let mut writer = SnapshotWriter::create_offline(disk, dir, &header)?;
+        snapshot_parts::write(&mut writer, &Part::State(state))?;
         Ok(InitialSnapshotWriter {
             writer,
             packer: Packer::new(BLOCK_BYTES),
@@ -163,18 +131,6 @@ impl InitialSnapshotWriter {
     fn write(&mut self, packed: PackedBlock) -> Result<(), SnapshotError> {
         snapshot_parts::write(&mut self.writer, &Part::Block(packed.bytes))
     }
-}
-
-fn start_snapshot(
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    cluster: &NewCluster,
-    machine: &Machine,
-) -> Result<(SnapshotWriter, SnapshotHeader), StoreFault> {
-    let (header, state) = describe(cluster, machine);
-    let mut writer = SnapshotWriter::create_offline(disk, dir, &header)?;
-    snapshot_parts::write(&mut writer, &Part::State(state))?;
-    Ok((writer, header))
 }
 
 /// Returns the header and the encoded state of an initial snapshot.

@@ -115,7 +115,7 @@ pub use hash::{HashWalk, KeyHash};
 pub use history::{HistoryChunk, HistoryRead};
 pub use index_memory::IndexUsage;
 pub use initial_segments::InitialSegments;
-pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect, restore_snapshot};
+pub use initial_snapshot::{InitialSnapshotWriter, NewCluster, Summary, inspect};
 pub use install::{SnapshotReceiver, UnpackedSnapshot};
 pub use leases::LeaseEnd;
 pub use page::{Page, PageRequest};

@@ -1,4 +1,4 @@
-//! Tests for creating, verifying and restoring backups, and for importing records.
+//! Tests for creating and verifying backups, and for importing records.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use hstore_core::id::{ClusterId, Incarnation, LeaseTime, LogId, LogIndex, NodeId
 use hstore_core::key::KeyRange;
 use hstore_core::machine::Machine;
 use hstore_core::membership::{Member, Membership};
-use hstore_core::outcome::{LeaseState, Refusal};
+use hstore_core::outcome::LeaseState;
 use hstore_core::range::Range;
 use hstore_core::record::{Meta, Record};
 use hstore_core::version::ClusterVersion;
 
 use super::super::{
     InitialSegments, InitialSnapshotWriter, NewCluster, RebuildReason, Store, StoreError,
-    StoreFault, Summary, inspect, restore_snapshot,
+    StoreFault, Summary, inspect,
 };
 use super::snapshots::populated_world;
 use super::world::*;
@@ -86,14 +86,6 @@ pub(super) fn open_store(disk: Arc<MemoryDisk>) -> Store {
     store
 }
 
-fn restore(bytes: &[u8], bump: u64, compacted: bool) -> Result<Store, StoreError> {
-    let disk = Arc::new(MemoryDisk::new());
-    let dir = snapshot_dir();
-    let reader = open_backup(bytes)?;
-    restore_snapshot(reader, disk.clone(), &dir, &new_cluster(), bump, compacted)?;
-    Ok(open_store(disk))
-}
-
 #[test]
 fn backup_has_etcd_compatible_length_and_correct_summary() {
     let world = populated_world();
@@ -150,42 +142,6 @@ fn snapshot_file_is_valid_backup_without_trailer() {
     let backup = Backup::open(&*world.disk, &path).unwrap();
     assert_eq!(backup.sha256, None);
     assert_eq!(inspect(backup.read().unwrap()).unwrap().header, header);
-}
-
-#[test]
-fn restore_preserves_keys_revisions_and_sessions() {
-    let world = populated_world();
-    let store = restore(&backup_bytes(world.store(), 1 << 20), 0, false).unwrap();
-    assert_eq!(store.applied().0, Some(new_cluster().last));
-    assert_eq!(store.applied().1, new_cluster().membership);
-    assert_eq!(store.leases(), world.store().leases());
-    let current = world.store().revision().0;
-    for at in world.store().compacted().0..=current {
-        let range = all_at(at);
-        let expected = world.store().range(&range).unwrap();
-        assert_eq!(store.range(&range).unwrap(), expected, "as of {at}");
-    }
-    let session = store.history(b"session", 0, Revision(0)).unwrap();
-    assert_eq!(session.len(), 1);
-    assert!(store.stats().state_hash == world.store().stats().state_hash);
-}
-
-#[test]
-fn restore_can_bump_revision_and_mark_compacted() {
-    let world = populated_world();
-    let bytes = backup_bytes(world.store(), 1 << 20);
-    let store = restore(&bytes, 1000, true).unwrap();
-    let current = world.store().revision().0 + 1000;
-    assert_eq!(store.revision(), Revision(current));
-    assert_eq!(store.compacted(), Revision(current));
-    let expected = read(world.store(), &all_at(0));
-    assert_eq!(read(&store, &all_at(0)), expected);
-    let compacted = Revision(current);
-    let before = store.range(&all_at(current - 1)).unwrap();
-    assert_eq!(before.result, Err(Refusal::Compacted { compacted }));
-    while store.maintain().unwrap() == super::super::Progress::More {}
-    assert_eq!(read(&store, &all_at(0)), expected);
-    assert!(restore(&bytes, u64::MAX, true).is_err());
 }
 
 #[test]
