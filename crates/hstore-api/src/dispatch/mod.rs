@@ -336,6 +336,8 @@ impl Dispatcher {
 
     /// Authorizes and serves an RPC.
     pub(crate) fn handle(&self, request: http::Request<BodySource>) -> ResponseFuture {
+        // The row has the method's access level, ports and cost, and every later step takes it as
+        // an argument. A handler without a row is thus unreachable, rather than unprotected.
         let Some(method) = Method::find(request.uri().path()) else {
             return ResponseFuture::ready(unknown_method(request.uri().path()));
         };

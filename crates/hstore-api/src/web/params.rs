@@ -102,6 +102,7 @@ impl Params {
             let name = percent::decode(name, true).ok_or_else(|| bad_escape("the query"))?;
             let param = declared()
                 .find(|param| param.location == Location::Query && param.name.as_bytes() == name);
+            // Ignoring a misspelled condition would turn the request into an unconditional one.
             let Some(param) = param else {
                 let name = String::from_utf8_lossy(&name).into_owned();
                 return Err(Problem::invalid(format!("unknown parameter {name:?}")));

@@ -205,6 +205,8 @@ impl LocalService {
         keep_open: bool,
         options: Option<Arc<RequestedOptions>>,
     ) -> Result<Responses<A>, Problem> {
+        // This is a handler's only way to an RPC. The call carries the caller's credentials through
+        // the dispatcher, so a route grants nothing that the RPC itself would refuse.
         if !self.calls.contains(&method.path) {
             let detail = format!("the route does not declare RPC {}", method.path);
             return Err(Problem::new(ErrorCode::Internal, detail));

@@ -117,6 +117,8 @@ impl ReadPool {
             executors, permits, ..
         } = self.clone();
         let wait = async move { executors.read(with_permit(acquire(&permits).await?)) };
+        // This task is outside the node's group, but ends with the read that owns its handle. It
+        // uses no randomness.
         Ok(Some(AbortOnDropHandle::new(tokio::spawn(wait))))
     }
 

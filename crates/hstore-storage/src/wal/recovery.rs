@@ -87,12 +87,16 @@ pub(super) fn open(
     };
     let (log, mut recovered, sealed) = listing.verify(&newest)?;
 
+    // Every check has passed, so the files may change from here on.
     listing.remove_unused(newest.first..=newest.sequence, &options)?;
     let segment = listing.open(newest.sequence)?;
     let Scan { synced, end, .. } = newest.scan;
     let torn_end = newest
         .tail_end
         .max(segment.broken_record_end(&newest.scan)?);
+    // If a power loss took the unsynced seal, damage to the last synced batch looks like a torn tail.
+    // The bytes are therefore saved before they are zeroed. The node then compares the end of the
+    // log with the store's watermark, and with the entries that the leader knows it acknowledged.
     torn_tail::preserve(disk.as_ref(), dir, &segment, end..torn_end)?;
     repair_tail(segment.file.as_ref(), &segment.path, synced..end, torn_end)?;
     disk.sync_dir(dir)
@@ -290,6 +294,8 @@ impl<'a> WalDirectory<'a> {
         if let Some(offset) = segment.unreadable.borrow().first() {
             return Err(segment.corrupt(*offset));
         }
+        // Each record states how much of the segment was synced when it was written. A crash can
+        // tear only unsynced bytes, so a later record that covers the gap proves damage.
         if tail.synced > scan.end && !Bug::CorruptMiddleCut.is_enabled() {
             return Err(segment.corrupt(scan.end));
         }
@@ -326,6 +332,7 @@ impl<'a> WalDirectory<'a> {
             let segment = self.open(sequence)?;
             let scan = segment.scan(|record| replay.apply(record))?;
             if sequence < newest.sequence {
+                // A segment is synced before its successor is created, so it has no torn tail.
                 self.check_chain(&segment, &scan)?;
                 sealed.insert(sequence, scan.end);
             }

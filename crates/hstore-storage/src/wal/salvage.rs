@@ -121,6 +121,9 @@ impl Salvage {
         edit: fn(Bytes) -> Bytes,
     ) -> Result<bool, WalError> {
         let mut kept = next_index(snapshot)..next_index(self.state.last);
+        // The member may have acknowledged any synced entry. Each must therefore be in the snapshot
+        // or readable here, and the vote and the last ID must be known, or it could elect a leader
+        // that lacks a committed entry.
         if self.state().is_none() || self.intact_from() > kept.start {
             return Ok(false);
         }
