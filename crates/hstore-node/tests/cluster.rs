@@ -78,8 +78,7 @@ struct Network {
     /// Determines the size of the store's segments too.
     has_small_segments: bool,
     executors: PausableExecutors,
-    /// The addresses whose nodes respond to probes as release 0.4.0 does.
-    outdated: Mutex<Vec<&'static str>>,
+    releases: versions::Releases,
 }
 
 impl Transport for Network {
@@ -126,8 +125,8 @@ impl Transport for Network {
                 }
             });
         }
-        if hello.class == Class::Control && self.outdated.lock().unwrap().contains(&&*to.address) {
-            far = versions::as_outdated(far);
+        if hello.class == Class::Control {
+            far = self.releases.disguise(to.address, far);
         }
         let result = node.accept(&hello, far).map(|()| near).map_err(|error| {
             let code = error.code();

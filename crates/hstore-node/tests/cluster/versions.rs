@@ -33,36 +33,70 @@ fn frame(message: &impl Message) -> Bytes {
     [&[1], &message.encode_to_vec()[..]].concat().into()
 }
 
-/// Makes the node at the returned end report that it supports only cluster version 5.
-pub(super) fn as_outdated(mut caller: Duplex) -> Duplex {
-    let (mut node, far) = Duplex::pair();
-    let relay = async move {
-        let mut probes = BTreeSet::new();
-        loop {
-            tokio::select! {
-                biased;
-                sent = node.rx.recv() => {
-                    let mut sent = sent?;
-                    let mut response = Response::decode(&sent[1..]).unwrap();
-                    if probes.remove(&response.id) {
-                        // The last value of a field counts.
-                        response.body.extend([8, 5]);
-                        sent = frame(&response);
+/// How a node responds to probes.
+#[derive(Clone, Copy)]
+enum Disguise {
+    /// As a release that supports this cluster version at most.
+    Supports(u8),
+    /// Not at all, so that its release is unknown.
+    Silent,
+}
+
+/// The disguised nodes, by address.
+#[derive(Clone, Default)]
+pub(super) struct Releases(Arc<Mutex<BTreeMap<String, Disguise>>>);
+
+impl Releases {
+    /// Applies to an existing connection only if the node was disguised when it was opened.
+    fn set(&self, addresses: &[&str], disguise: Disguise) {
+        let entries = addresses.iter().map(|it| ((*it).to_owned(), disguise));
+        self.0.lock().unwrap().extend(entries);
+    }
+
+    fn clear(&self) {
+        self.0.lock().unwrap().clear();
+    }
+
+    /// Returns the end of a control connection to give to the node at `address`.
+    pub(super) fn disguise(&self, address: String, mut caller: Duplex) -> Duplex {
+        let releases = self.clone();
+        let disguise = move || releases.0.lock().unwrap().get(&address).copied();
+        if disguise().is_none() {
+            return caller;
+        }
+        let (mut node, far) = Duplex::pair();
+        let relay = async move {
+            let mut probes = BTreeSet::new();
+            loop {
+                tokio::select! {
+                    biased;
+                    sent = node.rx.recv() => {
+                        let mut sent = sent?;
+                        let mut response = Response::decode(&sent[1..]).unwrap();
+                        match disguise().filter(|_| probes.remove(&response.id)) {
+                            Some(Disguise::Supports(version)) => {
+                                // The last value of a field counts.
+                                response.body.extend([8, version]);
+                                sent = frame(&response);
+                            }
+                            Some(Disguise::Silent) => continue,
+                            None => {}
+                        }
+                        caller.tx.send(sent).await.ok()?;
                     }
-                    caller.tx.send(sent).await.ok()?;
-                }
-                sent = caller.rx.recv() => {
-                    let sent = sent?;
-                    let request = Request::decode(&sent[1..]).unwrap();
-                    probes.extend((request.kind == PROBE).then_some(request.id));
-                    node.tx.send(sent).await.ok()?;
+                    sent = caller.rx.recv() => {
+                        let sent = sent?;
+                        let request = Request::decode(&sent[1..]).unwrap();
+                        probes.extend((request.kind == PROBE).then_some(request.id));
+                        node.tx.send(sent).await.ok()?;
+                    }
                 }
             }
-        }
-    };
-    #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
-    tokio::spawn(relay.map(|_: Option<()>| ()));
-    far
+        };
+        #[allow(clippy::disallowed_methods, reason = "the link belongs to no node")]
+        tokio::spawn(relay.map(|_: Option<()>| ()));
+        far
+    }
 }
 
 /// Returns the stopped voters `a`, `b` and `c` of a cluster whose log has not raised its version.
@@ -124,13 +158,66 @@ async fn old_data_accepts_writes_at_the_minimum_version_with_one_member_dead() {
 async fn minority_of_this_release_does_not_raise_the_version_of_an_older_majority() {
     let network = Arc::new(Network::default());
     // Each node takes the others for old ones.
-    *network.outdated.lock().unwrap() = vec!["a", "b", "c"];
+    network
+        .releases
+        .set(&["a", "b", "c"], Disguise::Supports(5));
     let hosts = first_release(&network);
     let upgraded = hosts[0].start("a").await;
     let _old = hosts[1].start("b").await;
     sleep(Duration::from_secs(30)).await;
     assert_eq!(upgraded.cluster_version(), ClusterVersion::INITIAL);
     assert_eq!(replace(&upgraded, 0, "x").await, Err(ErrorCode::NoQuorum));
+}
+
+/// Returns the leader and the follower of old data, which know nothing of each other's release.
+async fn elect_before_any_probe(network: &Arc<Network>) -> [Node; 2] {
+    network.releases.set(&["a", "b"], Disguise::Silent);
+    let hosts = first_release(network);
+    let mut nodes = [hosts[0].start("a").await, hosts[1].start("b").await];
+    let leader = |node: &Node| node.leader_state().borrow().leader;
+    until(|| nodes.iter().all(|node| leader(node).is_some())).await;
+    nodes.sort_by_key(|node| leader(node) != Some(node.id()));
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_raises_the_version_only_once_it_knows_the_release_of_a_quorum() {
+    let network = Arc::default();
+    let [leader, _follower] = elect_before_any_probe(&network).await;
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(leader.leader_state().borrow().leader, Some(leader.id()));
+    assert_eq!(leader.cluster_version(), ClusterVersion::INITIAL);
+    network.releases.clear();
+    until(|| leader.cluster_version() == ClusterVersion::MINIMUM).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_below_the_minimum_version_is_refused_under_a_leader_of_the_previous_release() {
+    let network = Arc::default();
+    let [leader, follower] = elect_before_any_probe(&network).await;
+    let address = leader.status().member.peer_address;
+    network.releases.set(&[&address], Disguise::Supports(6));
+    sleep(Duration::from_secs(30)).await;
+    let write = follower.replace_trust(&Principal::Node, 0, "x".into(), deadline());
+    let message = write.await.unwrap_err().to_string();
+    assert!(message.contains("or upgrade the leader"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_does_not_support_the_cluster_version_is_not_made_the_leader() {
+    let (hosts, nodes) = cluster().await;
+    until(|| nodes[0].cluster_version() == ClusterVersion::SUPPORTED).await;
+    let releases = &hosts[0].network.releases;
+    nodes[2].stop(deadline()).await;
+    releases.set(&["c"], Disguise::Supports(6));
+    let old = hosts[2].start("c").await;
+    old.caught_up(deadline()).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let transfer = || nodes[0].transfer_leader(Some(old.id()), deadline());
+    assert!(transfer().await.is_err());
+    releases.clear();
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(transfer().await.unwrap(), old.id());
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +234,7 @@ async fn peer_before_the_previous_release_is_refused_until_it_is_upgraded() {
     };
     let refusal = || nodes[0].accept(&hello, Duplex::pair().0).err();
     nodes[2].stop(deadline()).await;
-    network.outdated.lock().unwrap().push("c");
+    network.releases.set(&["c"], Disguise::Supports(5));
     let old = hosts[2].start("c").await;
     until(|| refusal().is_some()).await;
     let message = refusal().unwrap().to_string();
@@ -162,7 +249,7 @@ async fn peer_before_the_previous_release_is_refused_until_it_is_upgraded() {
     assert_eq!(status.outdated, ["c"]);
 
     old.stop(deadline()).await;
-    network.outdated.lock().unwrap().clear();
+    network.releases.clear();
     let upgraded = hosts[2].start("c").await;
     until(|| upgraded.leader_state().borrow().quorum).await;
     assert_eq!(replace(&upgraded, 1, "second").await, Ok(2));

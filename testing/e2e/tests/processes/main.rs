@@ -50,6 +50,7 @@ mod etcd_files;
 mod etcd_members;
 mod etcd_mode;
 mod etcd_options;
+mod etcd_server;
 mod etcdctl;
 mod faults;
 mod formation;

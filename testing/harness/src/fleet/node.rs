@@ -48,6 +48,7 @@ pub struct Node {
     /// Further flags for every start.
     pub flags: Vec<String>,
     number: u32,
+    name: String,
     log: PathBuf,
     /// Whether `kill` ended the process, which is kept for its output.
     killed: bool,
@@ -92,13 +93,19 @@ impl Node {
             members: Vec::new(),
             origins: None,
             uses_tls: false,
+            name,
         };
         node.shift_clock(0)?;
         Ok(node)
     }
 
     pub fn name(&self) -> String {
-        format!("n{}", self.number)
+        self.name.clone()
+    }
+
+    /// Replaces the default name, for a data directory that was written elsewhere.
+    pub fn rename(&mut self, name: &str) {
+        name.clone_into(&mut self.name);
     }
 
     pub fn number(&self) -> u32 {

@@ -8,6 +8,7 @@
 
 mod cluster_ca;
 mod founding;
+mod held_version;
 mod programs;
 mod rollback;
 
@@ -93,6 +94,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         drop(single);
         cluster_ca::check(&old, &new).await?;
         founding::check(&old, &new).await?;
+        held_version::check(&old, &new).await?;
         println!("upgrade: passed");
         Ok(())
     }))
