@@ -5,6 +5,10 @@
 //! only from `listener` to `modes`, `web`, `dispatch`, `services` and `pipeline`, in that order.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test fails by panicking"))]
 
+// The shared fixtures name this crate as the integration tests do.
+#[cfg(test)]
+extern crate self as hstore_api;
+
 mod clock;
 mod connection_limit;
 mod deadline;
@@ -24,6 +28,7 @@ mod services;
 mod stall;
 mod stats;
 #[cfg(test)]
+#[path = "../tests/it/testing/mod.rs"]
 mod testing;
 mod timeline;
 mod web;

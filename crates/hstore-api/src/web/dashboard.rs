@@ -139,7 +139,6 @@ fn text() -> Value {
 mod tests {
     use super::*;
     use crate::testing::*;
-    use crate::web::tests::get;
 
     #[test]
     fn files_are_small_self_contained_and_free_of_xss_sinks() {

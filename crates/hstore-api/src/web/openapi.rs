@@ -239,7 +239,6 @@ fn problem_schema() -> Value {
 mod tests {
     use crate::testing::*;
     use crate::web::router::Router;
-    use crate::web::tests::get;
 
     #[tokio::test]
     async fn document_covers_every_route_and_parameter() {

@@ -50,7 +50,6 @@ mod tests {
     use hstore_tls::TlsMode;
 
     use crate::testing::*;
-    use crate::web::tests::send;
 
     #[tokio::test]
     async fn only_safe_browser_requests_are_redirected() {

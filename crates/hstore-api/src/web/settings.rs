@@ -353,7 +353,6 @@ mod tests {
     use serde_json::json;
 
     use crate::testing::*;
-    use crate::web::tests::{get, send};
 
     #[tokio::test]
     async fn settings_are_read_patched_and_put_as_one_document() {

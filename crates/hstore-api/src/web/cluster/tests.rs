@@ -12,8 +12,6 @@ use tokio::time::{Instant, timeout};
 
 use super::hub::Hub;
 use crate::testing::*;
-use crate::web::tests::tls::https;
-use crate::web::tests::{fetch, get};
 
 #[tokio::test]
 async fn status_endpoints_describe_cluster_and_members() {

@@ -18,8 +18,6 @@ mod routes;
 mod splitter;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod transport_tests;
 mod upgrade;
 
 use std::borrow::Cow;

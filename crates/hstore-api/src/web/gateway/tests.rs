@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 use super::{Arc, Body, BodySource, Call, Dispatcher, HeaderMap, LARGE_BYTES, Method, TABLE};
 use crate::methods::DESCRIPTOR_POOL;
 use crate::testing::*;
-use crate::web::tests::{HttpReply, encode, exchange, fetch, get};
 
 async fn post(world: &World, path: &str, body: &str) -> HttpReply {
     post_with(world, path, &[], body).await

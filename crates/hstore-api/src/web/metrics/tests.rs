@@ -8,7 +8,6 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use crate::testing::*;
-use crate::web::tests::get;
 
 /// Metrics used by etcd's published dashboard and alerts (contrib/mixin and the 3.6 alerts).
 const MIXIN_METRICS: [&str; 21] = [

@@ -5,18 +5,12 @@
 
 mod base64_kv;
 mod change;
-#[cfg(test)]
-mod change_tests;
 mod changes;
 mod conditional;
-#[cfg(test)]
-mod differential;
 mod document;
 mod entry;
 mod functions;
 mod history;
-#[cfg(test)]
-mod input_tests;
 mod options;
 #[cfg(test)]
 mod options_tests;

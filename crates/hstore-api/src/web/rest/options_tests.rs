@@ -5,7 +5,6 @@ use serde_json::json;
 use crate::testing::*;
 use crate::web::route::Route;
 use crate::web::router::Router;
-use crate::web::tests::{HttpReply, send};
 
 const PAIR: &str = r#"{"key":"k","value":1}"#;
 

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use super::read::BYTES;
 use crate::testing::*;
-use crate::web::tests::{HttpReply, send, send_raw};
 
 async fn put(world: &World, path: &str, value: &[u8]) -> HttpReply {
     let reply = send(world.address, "PUT", &format!("/write/{path}"), &[], value).await;

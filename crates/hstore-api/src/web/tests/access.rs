@@ -3,7 +3,6 @@
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::{HttpReply, contains, read_until, send};
 use crate::methods::{AccessLevel, Method};
 use crate::testing::*;
 use crate::web::route::{Endpoint, Route, Verb};

@@ -1,6 +1,5 @@
 //! No route ignores a conditional header or `Content-Range`.
 
-use super::{get, send};
 use crate::testing::*;
 use crate::web::route::{Endpoint, Verb};
 use crate::web::router::TABLES;

@@ -7,7 +7,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{HttpReply, contains, exchange, read_until, send};
 use crate::testing::*;
 use crate::web::router::TABLES;
 

@@ -13,7 +13,6 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::hardening::assert_serving;
-use super::{contains, exchange, get, read_until};
 use crate::framing::framed;
 use crate::pipeline::meter::call_metrics::CALLS;
 use crate::testing::*;

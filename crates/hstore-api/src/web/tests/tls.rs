@@ -7,31 +7,13 @@ use hstore_client::{Dial as _, Tls};
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_tls::{Port, Security, TlsMode};
 use hyper::Request;
-use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{HttpReply, encode, get, read_until, send};
 use crate::testing::*;
 use crate::web::route::Route;
 use crate::web::router::TABLES;
 use crate::{Api, ApiConfig, WaitingApi};
-
-/// Sends an HTTP/1.0 request over TLS. `line` is the method and the path.
-pub(in crate::web) async fn https(
-    address: SocketAddr,
-    tls: &Tls,
-    line: &str,
-    headers: &[&str],
-    body: &str,
-) -> HttpReply {
-    let mut stream = tls.dial(&address.to_string()).await.unwrap();
-    let start = format!("{line} HTTP/1.0\r\ncontent-length: {}", body.len());
-    let request = encode(&start, headers, body.as_bytes());
-    stream.write_all(&request).await.unwrap();
-    stream.flush().await.unwrap();
-    HttpReply::parse(&read_until(&mut stream, |_| false).await)
-}
 
 /// Sends an HTTP/2 request over TLS as a browser does, and returns the status.
 async fn browse(address: SocketAddr, tls: &Tls, request: Request<()>) -> u16 {

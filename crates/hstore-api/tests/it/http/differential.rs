@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use crate::testing::*;
-use crate::web::tests::{HttpReply, send};
 
 #[derive(Clone, Debug)]
 enum Action {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hstore_api::{Api, ApiConfig, enable_authentication};
 use hstore_client::{Connector, Tls};
 use hstore_core::auth::{CredentialsCommand, Principal};
 use hstore_core::command::{Command, Proposal};
@@ -15,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{CLUSTER, TEST_TIMEOUT, World, api_context_with};
-use crate::{Api, ApiConfig, enable_authentication};
 
 pub(crate) const HOUR: Duration = Duration::from_hours(1);
 

@@ -7,7 +7,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::{HttpReply, exchange, get};
 use crate::testing::*;
 
 const HOST: &str = "host: localhost\r\n";

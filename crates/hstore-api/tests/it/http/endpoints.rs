@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use super::{exchange, fetch, get};
 use crate::testing::*;
 
 #[tokio::test]
@@ -168,7 +167,7 @@ async fn unknown_host_is_rejected() {
     let world = world().await;
     for (host, status) in [("localhost", 200), ("[::1]:1", 200), ("evil.example", 421)] {
         let text = format!("GET /metrics HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-        let reply = super::HttpReply::parse(&exchange(world.address, text.as_bytes()).await);
+        let reply = HttpReply::parse(&exchange(world.address, text.as_bytes()).await);
         assert_eq!(reply.status, status, "{host}");
         if status != 200 {
             assert_eq!(reply.code(), "unknown_host");

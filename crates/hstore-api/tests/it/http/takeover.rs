@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use hstore_api::{Takeover, TakeoverPhase, WaitingApi};
 use hstore_client::Client;
 use hstore_doctor::{Code, Diagnosis, Finding, Severity, gather};
 use hstore_proto::hstore::v1::ProbeResponse;
@@ -10,9 +11,7 @@ use hstore_tls::{Port, Security};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{get, send};
 use crate::testing::*;
-use crate::{Takeover, TakeoverPhase, WaitingApi};
 
 fn takeover(phase: TakeoverPhase) -> Takeover {
     Takeover {

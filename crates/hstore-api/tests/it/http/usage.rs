@@ -5,7 +5,7 @@ use hstore_proto::etcdserverpb::Compare;
 use hstore_proto::etcdserverpb::watch_client::WatchClient;
 use hstore_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::*;
+use crate::testing::*;
 
 const LOAD: &str = "/cluster/nodes/1/load";
 

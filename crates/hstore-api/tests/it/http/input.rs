@@ -3,7 +3,6 @@
 use hstore_proto::authpb::permission::Type;
 
 use crate::testing::*;
-use crate::web::tests::send;
 
 #[tokio::test]
 async fn read_tries_literal_key_then_base64_and_delete_never_guesses() {

@@ -172,7 +172,7 @@ async fn websocket_counts_as_a_connection_and_closes_at_shutdown() {
     let (context, _lifecycle) = api_context_with(|_config| {}).await;
     let (listener, address) = bind().await;
     let shutdown = CancellationToken::new();
-    let api = crate::Api::new(context, crate::ApiConfig::default(), 1);
+    let api = hstore_api::Api::new(context, hstore_api::ApiConfig::default(), 1);
     let serving =
         tokio::spawn(api.serve_clients(listener, hstore_tls::Port::Client, shutdown.clone()));
     let open = async || {

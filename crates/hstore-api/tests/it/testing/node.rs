@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use hstore_api::{Api, ApiConfig, ApiContext, HostProbe, Lifecycle, StartSettings, Takeover};
 use hstore_core::auth::Principal;
 use hstore_core::id::{ClusterId, Incarnation};
 use hstore_core::limits::Limits;
@@ -28,10 +29,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{TEST_TIMEOUT, delete_request, ok, put_request};
-use crate::host_probe::HostProbe;
-use crate::services::context::ApiContext;
-use crate::services::lifecycle::Lifecycle;
-use crate::services::settings::StartSettings;
 
 const CONNECTIONS_MAX: usize = 64;
 
@@ -65,7 +62,7 @@ impl Transport for NoPeers {
 #[derive(Default)]
 pub(crate) struct MockLifecycle {
     actions: Mutex<Vec<&'static str>>,
-    pub(crate) takeover: Mutex<Option<crate::Takeover>>,
+    pub(crate) takeover: Mutex<Option<Takeover>>,
 }
 
 impl MockLifecycle {
@@ -87,7 +84,7 @@ impl Lifecycle for MockLifecycle {
         self.record("restart");
     }
 
-    fn takeover(&self) -> Option<crate::Takeover> {
+    fn takeover(&self) -> Option<Takeover> {
         self.takeover.lock().unwrap().clone()
     }
 }
@@ -124,7 +121,7 @@ pub(crate) async fn world_on(
     let (context, lifecycle) = api_context_on(executors, configure).await;
     let node = context.node.clone();
     let closed = CancellationToken::new();
-    let api = crate::Api::new(context, crate::ApiConfig::default(), CONNECTIONS_MAX);
+    let api = Api::new(context, ApiConfig::default(), CONNECTIONS_MAX);
     tokio::spawn(api.serve_clients(listener, hstore_tls::Port::Client, closed));
     tokio::spawn(api.run_background());
     let channel = Endpoint::from_shared(format!("http://{address}"))

@@ -1,7 +1,13 @@
-//! Fixtures, request builders and assertions that the tests of this crate share.
+//! Fixtures, request builders and assertions that the integration tests and the unit tests share.
+#![allow(
+    dead_code,
+    unused_imports,
+    reason = "each of the two executables uses a part"
+)]
 
 mod auth;
 mod errors;
+mod http;
 mod http2;
 mod node;
 mod process;
@@ -13,6 +19,7 @@ use std::cell::Cell;
 
 pub(crate) use self::auth::*;
 pub(crate) use self::errors::*;
+pub(crate) use self::http::*;
 pub(crate) use self::http2::*;
 pub(crate) use self::node::*;
 pub(crate) use self::process::*;

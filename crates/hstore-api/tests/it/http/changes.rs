@@ -4,7 +4,6 @@ use hstore_proto::authpb::permission::Type;
 use serde_json::json;
 
 use crate::testing::*;
-use crate::web::tests::{HttpReply, send};
 
 const INCREMENT: &str = r#"{"function":"increment"}"#;
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
+use hstore_api::{Forwarder, FutureRefusals, WaitingApi};
 use hstore_proto::hstore::v1::ProbeResponse;
 use hstore_tls::{Port, Security};
 use hyper::{Request, Response};
@@ -17,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::testing::*;
-use crate::{Forwarder, FutureRefusals, WaitingApi};
 
 /// Starts a member that responds to a call with its `name` and with the stream's window in KiB, and
 /// then keeps the stream open. Returns its address, and the switch that isolates it.

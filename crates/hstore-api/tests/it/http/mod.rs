@@ -1,0 +1,11 @@
+//! The HTTP routes and the gateway.
+
+mod changes;
+mod differential;
+mod endpoints;
+mod forwarding;
+mod framing;
+mod gateway;
+mod input;
+mod takeover;
+mod usage;
