@@ -21,7 +21,7 @@ use crate::shell;
 /// Options of `test`.
 #[derive(clap::Args, Default)]
 pub(crate) struct Options {
-    /// Leave out the slowest tests, most process tests, and the tests of the tools.
+    /// Leave out the slowest tests, most process tests, and the unit tests of large crates and tools.
     #[arg(long)]
     quick: bool,
     /// Run only the tests that --quick leaves out.

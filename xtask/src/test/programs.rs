@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::selection::QUICK_TARGETS;
+use super::selection::{QUICK_TARGETS, SLOW_LIBRARIES};
 use crate::metadata::{Package, Target, metadata};
 use crate::shell;
 
@@ -50,20 +50,18 @@ struct Profile {
 
 /// Builds all test executables, or those of `--quick`. Also returns the number of the others.
 pub(super) fn build(only_quick: bool) -> Result<(Vec<Program>, usize)> {
-    let mut cargo = shell::cargo();
-    // Selecting packages instead of targets would change the features of the dependencies.
-    cargo.args(["test", "--workspace", "--no-run", "--locked"]);
-    if only_quick {
-        cargo.arg("--lib");
-        cargo.args(QUICK_TARGETS.iter().map(|name| format!("--test={name}")));
-    }
-    cargo.arg("--message-format=json-render-diagnostics");
-    let output = cargo.stderr(Stdio::inherit()).output()?;
-    ensure!(output.status.success(), "the tests do not build; see above");
-
+    let messages = if only_quick {
+        let targets = QUICK_TARGETS.iter().map(|name| format!("--test={name}"));
+        let excluded = SLOW_LIBRARIES
+            .iter()
+            .map(|name| format!("--exclude={name}"));
+        compile(targets)? + &compile(excluded.chain(["--lib".to_owned()]))?
+    } else {
+        compile([])?
+    };
     let packages = metadata()?.packages;
     let mut programs = Vec::new();
-    for line in String::from_utf8(output.stdout)?.lines() {
+    for line in messages.lines() {
         if let Ok(artifact) = serde_json::from_str::<Artifact>(line)
             && artifact.profile.test
         {
@@ -71,20 +69,39 @@ pub(super) fn build(only_quick: bool) -> Result<(Vec<Program>, usize)> {
         }
     }
     programs.sort_by(|a, b| a.name.cmp(&b.name));
-    let targets = packages.iter().flat_map(|package| &package.targets);
-    let unbuilt = targets.filter(|target| only_quick && target.test && !is_quick(target));
+    let unbuilt = packages.iter().flat_map(|package| {
+        let targets = package.targets.iter();
+        targets.filter(|target| only_quick && target.test && !is_quick(package, target))
+    });
     Ok((programs, unbuilt.count()))
 }
 
-fn is_quick(target: &Target) -> bool {
-    target.is_library() || target.kind == ["test"] && QUICK_TARGETS.contains(&&*target.name)
+/// Returns cargo's JSON messages.
+fn compile(selection: impl IntoIterator<Item = String>) -> Result<String> {
+    let mut cargo = shell::cargo();
+    // Naming packages instead would change the features of the dependencies.
+    cargo.args(["test", "--workspace", "--no-run", "--locked"]);
+    cargo.args(selection);
+    cargo.arg("--message-format=json-render-diagnostics");
+    let output = cargo.stderr(Stdio::inherit()).output()?;
+    ensure!(output.status.success(), "the tests do not build; see above");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn is_quick(package: &Package, target: &Target) -> bool {
+    if target.is_library() {
+        !SLOW_LIBRARIES.contains(&&*package.name)
+    } else {
+        target.kind == ["test"] && QUICK_TARGETS.contains(&&*target.name)
+    }
 }
 
 fn describe(artifact: Artifact, packages: &[Package]) -> Result<Program> {
     let target = artifact.target;
     let manifest = artifact.manifest_path;
     let package = packages.iter().find(|it| it.manifest_path == manifest);
-    let mut name = package.context("a test has no package")?.name.clone();
+    let package = package.context("a test has no package")?;
+    let mut name = package.name.clone();
     if target.kind == ["test"] {
         name = format!("{name}::{}", target.name);
     }
@@ -92,7 +109,7 @@ fn describe(artifact: Artifact, packages: &[Package]) -> Result<Program> {
     let ignored = list(&artifact.executable, &["--ignored"])?;
     Ok(Program {
         name,
-        is_quick: is_quick(&target),
+        is_quick: is_quick(package, &target),
         tests: all.difference(&ignored).cloned().collect(),
         executable: artifact.executable,
         package_dir: manifest.with_file_name(""),

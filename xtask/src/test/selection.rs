@@ -7,20 +7,30 @@ use anyhow::{Result, ensure};
 use super::pool::Load;
 use super::programs::Program;
 
-/// The integration test targets that `--quick` builds, beside the unit tests of every library.
+/// The integration test targets that `--quick` builds.
 pub(super) const QUICK_TARGETS: &[&str] = &["client", "cluster", "command_line", "it", "smoke"];
+
+/// The libraries whose unit tests `--quick` does not build, because that compiles the whole library
+/// a second time: the largest ones, which have integration tests, and the tools.
+pub(super) const SLOW_LIBRARIES: &[&str] = &[
+    "hstore-api",
+    "hstore-cli",
+    "hstore-fuzz",
+    "hstore-node",
+    "hstore-server",
+    "hstore-sim",
+    "xtask",
+];
 
 const PROCESS_TESTS: &str = "hstore-e2e::";
 
 /// The tests of those programs that `--quick` leaves out: those that need root or an outside
 /// program, and those that take several seconds of CPU time.
 const SLOW_TESTS: &[&str] = &[
-    "hstore-api services::tests::kv_errors::txn_with_oversized_result",
-    "hstore-api services::tests::range_stream::",
-    "hstore-api services::tests::snapshot::",
-    "hstore-api services::tests::watch_streams::slow_watcher",
+    "hstore-api::it grpc::kv_errors::txn_with_oversized_result",
+    "hstore-api::it grpc::range_stream::",
+    "hstore-backup archiver::tests::clocks::archive_restores",
     "hstore-backup archiver::tests::model::",
-    "hstore-cli run::import::tests::config::continued_values",
     "hstore-cli::it import::memory_stays_below",
     "hstore-core::it sessions::state_with_full_sessions",
     "hstore-e2e::smoke manual::configuration_guide",
@@ -29,21 +39,24 @@ const SLOW_TESTS: &[&str] = &[
     "hstore-e2e::smoke manual::recipes",
     "hstore-e2e::smoke manual::selective_recovery",
     "hstore-etcd-snapshot directory::tests::etcd::",
-    "hstore-fuzz tests::",
     "hstore-http2::it against_h2::",
     "hstore-node::cluster damage::",
     "hstore-node::cluster repair::",
     "hstore-node::cluster replicas::",
     "hstore-node::cluster space::",
     "hstore-node::cluster transfers::",
-    "hstore-server discovery::tests::simulation::",
-    "hstore-server serve::formation::election::simulation::",
+    "hstore-node::cluster versions::",
+    "hstore-sim::cluster departures::",
+    "hstore-sim::cluster follower_commit_model::",
+    "hstore-sim::cluster half_broken::",
     "hstore-sim::cluster leases::",
     "hstore-sim::cluster maintenance::",
     "hstore-sim::cluster priorities::",
     "hstore-sim::cluster progress::",
     "hstore-sim::cluster renewals::",
     "hstore-sim::cluster repair::replacement_survives_power_loss",
+    "hstore-sim::cluster rollback_window::",
+    "hstore-sim::cluster seeds::random_seeds",
     "hstore-sim::cluster seeds::run_accepts_partial_schedule",
     "hstore-sim::cluster seeds::seed_determines_run",
     "hstore-sim::cluster settings::",
@@ -51,6 +64,7 @@ const SLOW_TESTS: &[&str] = &[
     "hstore-sim::cluster unhealthy_disks::",
     "hstore-storage store::tests::on_disk::damaged_directory",
     "hstore-storage store::tests::space::",
+    "hstore-storage store::tests::work::visits_stay",
     "hstore-storage::it wal::corruption::bit_flip_is_rejected",
     "hstore-storage::it wal::crashes::recovery_erases",
 ];
@@ -111,6 +125,24 @@ pub(super) fn check(programs: &[Program]) -> Result<()> {
         ensure!(exists, "no test starts with `{prefix}`; update {}", file!());
     }
     Ok(())
+}
+
+#[test]
+fn excluding_the_slow_libraries_changes_no_features() {
+    let features = |excluded: &[&str]| {
+        let mut tree = crate::shell::cargo();
+        tree.args(["tree", "--workspace", "--locked", "--prefix=none"]);
+        // Without a target, the tree merges the dependencies of macros with the others.
+        tree.args(["--format={p} {f}", "--target=host-tuple"]);
+        tree.args(excluded.iter().map(|name| format!("--exclude={name}")));
+        let text = crate::shell::read(&mut tree).expect("cargo tree succeeds");
+        text.replace(" (*)", "")
+    };
+    let all = features(&[]);
+    for package in features(SLOW_LIBRARIES).lines() {
+        let is_shared = all.lines().any(|line| line == package);
+        assert!(is_shared, "--quick would compile {package} again");
+    }
 }
 
 #[test]
