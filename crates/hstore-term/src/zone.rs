@@ -24,8 +24,12 @@ pub(crate) fn local() -> Result<TimeZone, String> {
 
 fn of_variable(value: &OsStr) -> Option<TimeZone> {
     let name = value.to_str()?.trim_start_matches(':');
-    if UTC_NAMES.contains(&name) {
+    if name.is_empty() || UTC_NAMES.contains(&name) {
         return Some(TimeZone::UTC);
+    }
+    // jiff skips these directories, whose files are copies of the other zones.
+    if let Some(("posix" | "right", zone)) = name.split_once('/') {
+        return TimeZone::get(zone).ok();
     }
     // jiff would read a device or a pipe without end.
     if fs::metadata(name).is_ok_and(|it| !it.is_file() && !it.is_dir()) {

@@ -104,7 +104,7 @@ fn local_time_needs_a_known_zone() {
     let mut cases = vec![
         ("Asia/Tokio", "2100-01-01 09:00 +09:00"),
         ("UTC", "2100-01-01 00:00"),
-        ("", "2100-01-01 00:00"),
+        (":", "2100-01-01 00:00"),
         (":Etc/UTC", "2100-01-01 00:00"),
         ("<+0530>-5:30", "2100-01-01 05:30"),
         ("JST-9", "2100-01-01 09:00"),
@@ -112,6 +112,7 @@ fn local_time_needs_a_known_zone() {
     ];
     if Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists() {
         cases.push(("Asia/Tokyo", "2100-01-01 09:00"));
+        cases.push(("posix/Asia/Tokyo", "2100-01-01 09:00"));
     }
     for (zone, time) in cases {
         get(zone, time).stderr_has("2100-01-01T00:00:00.000Z is in the future");
