@@ -164,11 +164,22 @@ impl AdminClient {
 
     async fn login(&self, user: Credentials) -> Result<Option<AsciiMetadataValue>> {
         let login = user.log_in(&self.channel, self.timed((), self.rpc_timeout));
-        match self.within(self.rpc_timeout, login).await {
-            // A peer port has no logins.
-            Err(error) if error.code == ErrorCode::Unsupported => Ok(None),
-            result => result,
-        }
+        let login = async {
+            login.await.or_else(|status| match read(&status) {
+                // A peer port has no logins.
+                failure if failure.code == ErrorCode::Unsupported => Ok(None),
+                // This is etcd's refusal. The next request reports that it is not an hstore node.
+                failure
+                    if failure.origin == Origin::Transport
+                        && [ErrorCode::Conflict, ErrorCode::InvalidArgument]
+                            .contains(&failure.code) =>
+                {
+                    Ok(None)
+                }
+                _ => Err(status),
+            })
+        };
+        self.within(self.rpc_timeout, login).await
     }
 
     /// Returns the node's view of the cluster.

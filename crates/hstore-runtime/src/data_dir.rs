@@ -282,6 +282,8 @@ pub(crate) fn is_used(dir: &Path, except: &[&str]) -> bool {
                 && !name.starts_with(logging::FILE)
                 && !except.contains(&name)
         }),
+        // If a parent is a file, creating the directory reports that.
+        Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => dir.exists(),
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     }
 }

@@ -67,7 +67,16 @@ fn run() -> ExitCode {
     let json = cli.output.is_json();
     // A background process reports errors through its pipe, and its stderr is the log file.
     let print_errors = !launch.is_some_and(|it| it.background);
-    let exit = match execute(commands::run(cli)) {
+    // The result of a start is the node, whatever became of its banner.
+    let needs_output = launch.is_none();
+    let result = execute(commands::run(cli)).and_then(|exit| match sink::stdout_error() {
+        Some(error) if needs_output => {
+            let lost = command_error!(FileUnusable, "cannot write to standard output: {error}");
+            Err(lost.hint("the command itself has run, but its output is lost"))
+        }
+        _ => Ok(exit),
+    });
+    let exit = match result {
         Ok(exit) => exit,
         Err(err) => {
             if print_errors {

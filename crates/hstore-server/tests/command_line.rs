@@ -51,6 +51,30 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn output_that_cannot_be_written_is_a_failure() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hstore-server"));
+    command.args(["config", "print"]).env_clear();
+    command.stdout(std::fs::File::create("/dev/full").unwrap());
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("cannot write to standard output"));
+}
+
+#[test]
+fn file_in_place_of_a_directory_is_named_as_the_cause() {
+    let shell = Shell::new();
+    std::fs::write(shell.path().join("file"), "text").unwrap();
+    for (line, cause) in [
+        ("migrate --check file", "neither a snapshot"),
+        ("config check --data file", "kept settings are left out"),
+    ] {
+        let message = stderr(&shell.run(line));
+        assert!(message.contains(cause), "{line}: {message}");
+    }
+}
+
+#[test]
 fn failures_set_exit_and_error_codes_and_leave_stdout_empty() {
     let shell = Shell::new();
     std::fs::write(shell.path().join("bad.toml"), "cache_bytes = 1").unwrap();

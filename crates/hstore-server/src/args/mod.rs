@@ -82,7 +82,7 @@ pub(crate) struct Cli {
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// Read the password from this file.
-    #[arg(long, global = true, value_name = "FILE", requires = "user")]
+    #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) certificates: Certificates,

@@ -62,11 +62,17 @@ pub(super) async fn run(command: ConfigCommand, output: Output) -> Result<Exit, 
 /// Returns the settings that `start` would use, including those that it keeps.
 fn load_validated(sources: ConfigSources) -> Result<Layer, CommandError> {
     let sources = Sources::from_process(sources.flags.0, sources.config);
-    // Settings can be checked without access to the data directory.
     let data = sources.settings()?.data;
-    let recorded = match data.and_then(|data| Some((StartRecord::read(&data).ok()??, data))) {
-        Some((record, data)) => Layer::from_record(&record, &data)?,
-        None => Layer::default(),
+    let recorded = match data.as_ref().map(|data| (StartRecord::read(data), data)) {
+        Some((Ok(Some(record)), data)) => Layer::from_record(&record, data)?,
+        // The given settings can be checked without access to the data directory.
+        Some((Err(error), _)) => {
+            output::eprint_line(format_args!(
+                "warning: the kept settings are left out: {error}"
+            ));
+            Layer::default()
+        }
+        _ => Layer::default(),
     };
     let layer = sources.merge_reusing(recorded, Reuse::IdentityAndProtections)?;
     Settings::parse(&layer).map_err(|error| layer.explain(error.into()))?;

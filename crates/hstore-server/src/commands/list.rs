@@ -46,19 +46,23 @@ pub(super) async fn run(mut list: List, output: Output) -> Result<Exit, CommandE
 }
 
 async fn fetch_listing(list: &List, registry: &Registry) -> Result<Listing, CommandError> {
-    let discovered = if let Some(host) = &list.host {
-        vec![discover::via_hosts(host).await?]
+    let (discovered, denied) = if let Some(host) = &list.host {
+        (vec![discover::via_hosts(host).await?], Vec::new())
     } else {
         let mut seeds = discover::seeds_from_env();
         seeds.extend(service_hosts(None));
-        let mut discovered = discover::clusters(registry, &seeds).await?;
+        let (mut discovered, denied) =
+            discover::search(registry, &seeds, list.cluster.as_deref()).await?;
         if let Some(name) = &list.cluster {
             discovered.retain(|view| view.matches(name));
         }
-        discovered
+        (discovered, denied)
     };
     let mut clusters = Vec::new();
-    let mut rows = Vec::new();
+    let denied = denied
+        .iter()
+        .map(|node| registered_row(node, "needs login"));
+    let mut rows: Vec<_> = denied.collect();
     for view in discovered {
         let cluster = view.description;
         rows.extend(
@@ -99,18 +103,23 @@ fn add_stopped(rows: &mut Vec<MemberRow>, known: &[RunningNode], cluster: Option
         if !wanted || removed {
             continue;
         }
-        rows.push(MemberRow {
-            cluster: node.cluster_name.clone(),
-            cluster_id: node.cluster_id.clone(),
-            name: node.name.clone(),
-            id: node.node_id,
-            address: node.client_address.clone(),
-            peer_address: node.peer_address.clone(),
-            health: "stopped",
-            ..MemberRow::default()
-        });
+        rows.push(registered_row(node, "stopped"));
     }
     rows.sort_by(|a, b| (&a.cluster, &a.cluster_id, a.id).cmp(&(&b.cluster, &b.cluster_id, b.id)));
+}
+
+/// Returns the row of a local node that has not described itself.
+fn registered_row(node: &RunningNode, health: &'static str) -> MemberRow {
+    MemberRow {
+        cluster: node.cluster_name.clone(),
+        cluster_id: node.cluster_id.clone(),
+        name: node.name.clone(),
+        id: node.node_id,
+        address: node.client_address.clone(),
+        peer_address: node.peer_address.clone(),
+        health,
+        ..MemberRow::default()
+    }
 }
 
 fn describe_waiting(list: &List) -> Vec<String> {

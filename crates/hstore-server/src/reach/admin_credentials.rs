@@ -14,7 +14,7 @@ use hstore_core::error::ErrorCode;
 use hstore_core::error::IoContext as _;
 use hstore_proto::etcdserverpb::AuthenticateRequest;
 use hstore_term::decode::Decoder;
-use hstore_term::{CommandError, Exit};
+use hstore_term::{CommandError, Exit, command_error};
 use zeroize::Zeroizing;
 
 const USER_VAR: &str = "HSTORE_USER";
@@ -36,12 +36,20 @@ type Prompt = fn(&str) -> Result<String, CommandError>;
 /// Stores the credentials for `--user`. The password comes from `file`, the environment or a
 /// prompt, in that order.
 pub(crate) fn init(user: Option<&str>, file: Option<&Path>) -> Result<(), CommandError> {
-    let Some(user) = user else {
-        return Ok(());
+    let user = match (user, file) {
+        (Some(user), _) => user.to_owned(),
+        (None, Some(_)) => env_var(USER_VAR).ok_or_else(|| {
+            command_error!(
+                InvalidArgument,
+                "--password-file needs --user or {USER_VAR}"
+            )
+            .exit(Exit::Usage)
+        })?,
+        (None, None) => return Ok(()),
     };
     let is_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
     let terminal = is_terminal.then_some(prompt_password as Prompt);
-    let credentials = resolve(user, file, env_var(PASSWORD_VAR), terminal)?;
+    let credentials = resolve(&user, file, env_var(PASSWORD_VAR), terminal)?;
     // This function is only called once.
     let _first = CLI_CREDENTIALS.set(credentials);
     Ok(())

@@ -2,13 +2,13 @@
 //!
 //! A cluster is only returned if one of its nodes just responded. Registry entries are only hints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use hstore_client::dns::await_lookup;
 use hstore_client::health::{self, ClusterHealth, MemberHealth};
-use hstore_client::local::Registry;
+use hstore_client::local::{Registry, RunningNode};
 use hstore_client::{AdminClient, MemberRef, Race};
 use hstore_core::error::CodedError;
 use hstore_core::error::ErrorCode;
@@ -311,15 +311,33 @@ pub(crate) async fn clusters(
     registry: &Registry,
     seeds: &[String],
 ) -> Result<Vec<ClusterView>, CommandError> {
+    Ok(search(registry, seeds, None).await?.0)
+}
+
+/// Like [`clusters`], and also returns the local nodes of the clusters that rejected the user. If
+/// `wanted` is one of those, returns the rejection.
+pub(crate) async fn search(
+    registry: &Registry,
+    seeds: &[String],
+    wanted: Option<&str>,
+) -> Result<(Vec<ClusterView>, Vec<RunningNode>), CommandError> {
     let mut local = registry.running();
     // A joining node may know only an old membership. It follows the others of its cluster.
     local.dedup_by(|node, other| node.cluster_id == other.cluster_id && registry.is_joining(node));
     let local = local.iter().map(|node| node.client_address.as_str());
     let (discovered, auth_error) = query_all(local.chain(seeds.iter().map(String::as_str))).await;
-    match auth_error {
-        Some(error) if discovered.is_empty() => Err(error),
-        _ => Ok(discovered),
+    let Some(error) = auth_error else {
+        return Ok((discovered, Vec::new()));
+    };
+    let mut denied = registry.running();
+    denied.retain(|node| {
+        in_cluster(node, wanted) && !discovered.iter().any(|view| view.id() == node.cluster_id)
+    });
+    let is_wanted = |view: &ClusterView| wanted.is_none_or(|wanted| view.matches(wanted));
+    if discovered.is_empty() || !denied.is_empty() && !discovered.iter().any(is_wanted) {
+        return Err(error);
     }
+    Ok((discovered, denied))
 }
 
 /// Returns the clusters of `hosts`, sorted by name, and the last auth error, if any.
@@ -369,12 +387,15 @@ pub(crate) fn is_auth_error(code: ErrorCode) -> bool {
     )
 }
 
-/// Selects the cluster with the given name or ID or, if none is given, the only cluster.
-pub(crate) fn select_one(
-    mut discovered: Vec<ClusterView>,
-    name_or_id: Option<&str>,
+/// Selects the cluster with the given name or ID or, if none is given, the only cluster. Among
+/// several, prefers the one that contains `node`.
+pub(crate) async fn select_one(
+    registry: &Registry,
     seeds: &[String],
+    name_or_id: Option<&str>,
+    node: Option<&str>,
 ) -> Result<ClusterView, CommandError> {
+    let (mut discovered, mut denied) = search(registry, seeds, name_or_id).await?;
     if let Some(name_or_id) = name_or_id {
         let available: Vec<String> = discovered.iter().map(label).collect();
         discovered.retain(|cluster| cluster.matches(name_or_id));
@@ -390,7 +411,16 @@ pub(crate) fn select_one(
             );
         }
     }
+    if let Some(node) = node {
+        let has_member = |cluster: &ClusterView| cluster.member(node).is_ok();
+        if discovered.iter().any(has_member) {
+            discovered.retain(has_member);
+            denied.retain(|it| it.name == node);
+        }
+    }
     match discovered.len() {
+        // The user may mean the cluster that needs a login.
+        1 if !denied.is_empty() => Err(ambiguous_cluster(&discovered, &denied)),
         1 => Ok(discovered.remove(0)),
         0 if seeds.is_empty() => {
             Err(
@@ -406,12 +436,17 @@ pub(crate) fn select_one(
             seeds.join(", ")
         )
         .hint("check that the seeds are running and that these are their client addresses")),
-        _ => Err(ambiguous_cluster(&discovered)),
+        _ => Err(ambiguous_cluster(&discovered, &denied)),
     }
 }
 
-fn ambiguous_cluster(discovered: &[ClusterView]) -> CommandError {
-    let names: Vec<String> = discovered.iter().map(label).collect();
+fn ambiguous_cluster(discovered: &[ClusterView], denied: &[RunningNode]) -> CommandError {
+    let denied = denied.iter().map(|node| {
+        let name = hstore_term::escape::line(&node.cluster_name);
+        format!("{name} ({})", node.cluster_id)
+    });
+    let denied: BTreeSet<String> = denied.collect();
+    let names: Vec<String> = discovered.iter().map(label).chain(denied).collect();
     let mut unique: Vec<&str> = discovered
         .iter()
         .map(|cluster| cluster.description.cluster_name.as_str())
@@ -426,7 +461,7 @@ fn ambiguous_cluster(discovered: &[ClusterView]) -> CommandError {
     command_error!(
         SeveralClusters,
         "{} clusters are running here: {}",
-        discovered.len(),
+        names.len(),
         names.join(", ")
     )
     .hint(format!("select one with --cluster {example}"))
@@ -455,17 +490,7 @@ pub(crate) async fn find_cluster(
     let seeds = seeds_from_env();
     let registry = registries().find(|registry| !registry.running().is_empty());
     let registry = registry.unwrap_or_else(Registry::for_current_user);
-    let mut clusters = clusters(&registry, &seeds).await?;
-    if let Some(wanted) = &selector.cluster {
-        clusters.retain(|cluster| cluster.matches(wanted));
-    }
-    if let Some(node) = node {
-        let has_member = |cluster: &ClusterView| cluster.member(node).is_ok();
-        if clusters.iter().any(has_member) {
-            clusters.retain(has_member);
-        }
-    }
-    select_one(clusters, selector.cluster.as_deref(), &seeds)
+    select_one(&registry, &seeds, selector.cluster.as_deref(), node).await
 }
 
 pub(crate) fn other_cluster(host: &str, cluster: &str) -> CommandError {

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::queue::Queue;
-pub use self::streams::queue_streams;
+pub use self::streams::{queue_streams, stdout_error};
 pub(crate) use self::streams::{write_stderr, write_stdout};
 
 /// A flush stops waiting for a backlog if no line is written for this long.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use super::Sink;
 
 static STREAMS: OnceLock<Streams> = OnceLock::new();
+static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 struct Streams {
     stdout: Arc<Sink>,
@@ -37,7 +38,16 @@ pub(crate) fn write_stdout(bytes: &[u8]) {
         return streams.stdout.push(bytes);
     }
     let mut stdout = io::stdout().lock();
-    let _closed = stdout.write_all(bytes).and_then(|()| stdout.flush());
+    if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush())
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        STDOUT_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Returns the first error of a direct write to stdout, other than a closed pipe.
+pub fn stdout_error() -> Option<&'static io::Error> {
+    STDOUT_ERROR.get()
 }
 
 pub(crate) fn write_stderr(bytes: &[u8]) {

@@ -18,3 +18,14 @@ fn commands_do_without_the_services_that_etcd_lacks() {
     assert_eq!(cli("get app/a").ok(), "three\n");
     cli("get app/a --rev @1").stderr_has("records no times");
 }
+
+#[test]
+fn management_command_with_a_login_says_that_etcd_is_not_a_node() {
+    require!(probe(ETCD));
+    let world = World::new();
+    let etcd = Etcd::start(&world, "etcd");
+    world.file("password", b"secret");
+    let login = "--user root --password-file password";
+    let status = world.server(format!("upgrade status -h {} {login}", etcd.address));
+    status.stderr_has("is not an hstore node");
+}

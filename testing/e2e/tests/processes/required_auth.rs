@@ -158,3 +158,27 @@ fn restore_gives_root_a_password() {
         assert_eq!(anonymous_read(&node), 401, "{name}");
     }
 }
+
+#[test]
+fn cluster_that_needs_a_login_is_not_overlooked_beside_an_open_one() {
+    let world = World::new();
+    world.file("root.txt", b"secret\n");
+    let _locked = world.start("a1", &format!("--cluster locked {REQUIRED}"));
+    let _open = world.start("b1", "--cluster open");
+
+    let nodes = world.server("list --json").json()["nodes"].clone();
+    assert_eq!(nodes[0]["name"], "a1", "{nodes}");
+    assert_eq!(nodes[0]["health"], "needs login");
+    assert_eq!(nodes[1]["name"], "b1");
+    world
+        .server("list --cluster locked")
+        .failed(6, "user_empty");
+    let set = "config set rollback-window 8d";
+    world.server(set).stderr_has("several_clusters");
+    world.server(format!("{set} --cluster open")).ok();
+
+    let list = "list --cluster locked --password-file root.txt";
+    let mut command = world.command(server_binary(), list);
+    assert_contains(&world.run(command.env("HSTORE_USER", "root")).ok(), "a1");
+    world.server(list).failed(2, "needs --user");
+}

@@ -21,7 +21,7 @@ pub(super) fn run(
     wal_dir: Option<&Path>,
     output: Output,
 ) -> Result<Exit, CommandError> {
-    if let Err(error) = std::fs::metadata(source) {
+    if let Err(error) = std::fs::File::open(source) {
         return Err(
             command_error!(FileUnusable, "cannot read {}: {error}", source.display())
                 .hint(SOURCE_HINT),
@@ -53,7 +53,7 @@ pub(super) fn run(
             .map_err(file_error)?;
         print(snapshot.contents(), &[], &warnings, output);
     } else {
-        let cause = if has_state(source) {
+        let cause = if source.is_dir() && has_state(source) {
             "already belongs to hstore"
         } else {
             "is neither a snapshot nor a directory with a readable member/"

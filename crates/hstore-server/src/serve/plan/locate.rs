@@ -176,9 +176,7 @@ impl Locator<'_> {
                 Err(error) if error.code == ErrorCode::TlsFailed => discover::via_hosts(host).await,
                 found => found,
             },
-            None => discover::clusters(self.registry, seeds)
-                .await
-                .and_then(|clusters| discover::select_one(clusters, wanted, seeds)),
+            None => discover::select_one(self.registry, seeds, wanted, None).await,
         };
         let view = found.map_err(|error| match error.code {
             ErrorCode::TlsFailed => error.exit(Exit::Permission).hint(

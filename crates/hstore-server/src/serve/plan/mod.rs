@@ -332,10 +332,12 @@ impl Planner<'_> {
                 Err(error) => last_error = Some(error),
             }
         }
-        let discovered = discover::clusters(self.registry, &settings.seeds).await?;
         let wanted = settings.cluster.as_deref();
-        discover::select_one(discovered, wanted, &settings.seeds)
-            .map_err(|error| last_error.unwrap_or(error))
+        let found = discover::select_one(self.registry, &settings.seeds, wanted, None).await;
+        found.map_err(|error| match last_error {
+            Some(last) if !discover::is_auth_error(error.code) => last,
+            _ => error,
+        })
     }
 
     async fn bootstrap(
