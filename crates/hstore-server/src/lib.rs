@@ -68,9 +68,9 @@ fn run() -> ExitCode {
     // A background process reports errors through its pipe, and its stderr is the log file.
     let print_errors = !launch.is_some_and(|it| it.background);
     // The result of a start is the node, whatever became of its banner.
-    let needs_output = launch.is_none();
+    let needs_output = launch.is_none() && !matches!(cli.command, CliCommand::Local(_));
     let result = execute(commands::run(cli)).and_then(|exit| match sink::stdout_error() {
-        Some(error) if needs_output => {
+        Some(error) if needs_output && exit == Exit::Ok => {
             let lost = command_error!(FileUnusable, "cannot write to standard output: {error}");
             Err(lost.hint("the command itself has run, but its output is lost"))
         }
