@@ -70,8 +70,18 @@ pub(super) async fn run(context: &Context, args: &Register) -> Result<Data, Fail
     result.map(|()| Data::Nothing)
 }
 
+/// Returns whether the state of the store caused a failure, rather than the command line.
 fn is_outage(failure: &Failure) -> bool {
-    failure.code().is_retryable() || failure.code() == ErrorCode::OutcomeUnknown
+    use ErrorCode::{ClusterCorrupt, DiskFull, NoSpace, OutcomeUnknown, TooManyLeases};
+    failure.code().is_retryable()
+        || [
+            ClusterCorrupt,
+            DiskFull,
+            NoSpace,
+            OutcomeUnknown,
+            TooManyLeases,
+        ]
+        .contains(&failure.code())
 }
 
 /// The key, if it exists, and the revision of the read.
