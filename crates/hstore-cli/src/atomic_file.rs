@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use hstore_storage::os::FileReplacement;
 
 use crate::failure::Failure;
-use crate::ownership::Owner;
+use crate::ownership::{Owner, copy_access_attributes};
 
 const TEMP_EXTENSION: &str = "part";
 
@@ -57,7 +57,7 @@ impl AtomicFile {
         Ok(output(Sink::InPlace(opened), file.to_owned()))
     }
 
-    /// Sets the mode and the owner of a regular file. Returns false if it cannot keep its owner.
+    /// Sets the mode, the ACL and the owner of a regular file. Returns false if it cannot keep its owner.
     pub(crate) fn set_access(&self, mode: u32, owner: Owner) -> Result<bool, Failure> {
         let set = || {
             let (file, is_inherited) = match &self.sink {
@@ -66,6 +66,9 @@ impl AtomicFile {
                 Sink::Replacement { target, new } => {
                     let directory = target.with_file_name(".").metadata()?;
                     let replaced = target.metadata().ok();
+                    if let Ok(replaced) = File::open(target) {
+                        copy_access_attributes(new.file(), &replaced, &directory)?;
+                    }
                     (
                         new.file(),
                         owner.inherit(new.file(), replaced.as_ref(), &directory)?,

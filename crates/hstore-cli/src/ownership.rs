@@ -1,4 +1,4 @@
-//! The owner and the group of an exported file.
+//! The owner, the group, the ACL and the label of an exported file.
 //!
 //! Invariant: a replacement has the owner and the group of the file that it replaces, unless the user
 //! names others, or is told that this was not permitted.
@@ -8,6 +8,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::str::FromStr;
 
+use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
+use rustix::io::Errno;
+
+use crate::platform::ACCESS_ATTRIBUTES;
+
+/// The limit of Linux.
+const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 const SETGID: u32 = 0o2000;
 /// In a directory with these bits, such as `/tmp`, anyone could have created the file.
 const PUBLIC: u32 = 0o1002;
@@ -124,6 +131,44 @@ impl Owner {
             }
         }
         Ok(is_permitted)
+    }
+}
+
+/// Gives `file` the ACL and the label of the file that it replaces in `directory`. Call this before
+/// setting the mode, whose group bits are the mask of an ACL.
+pub(crate) fn copy_access_attributes(
+    file: &File,
+    replaced: &File,
+    directory: &Metadata,
+) -> io::Result<()> {
+    for &name in ACCESS_ATTRIBUTES {
+        let wanted = attribute(replaced, name)?;
+        if attribute(file, name)? == wanted {
+            continue;
+        }
+        let result = match wanted {
+            // The file has inherited the default ACL of its directory.
+            None => fremovexattr(file, name).map_err(io::Error::from),
+            Some(_) if directory.mode() & PUBLIC == PUBLIC => Err(io::Error::other(
+                "anyone could have created the file in this directory",
+            )),
+            Some(value) => fsetxattr(file, name, &value, XattrFlags::empty()).map_err(Into::into),
+        };
+        result.map_err(|error| {
+            let message =
+                format!("cannot keep {name}: {error}; remove the file, or choose another");
+            io::Error::new(error.kind(), message)
+        })?;
+    }
+    Ok(())
+}
+
+fn attribute(file: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+    match fgetxattr(file, name, &mut value[..]) {
+        Ok(len) => Ok(Some(value[..len].to_vec())),
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -155,13 +155,13 @@ pub(crate) struct Export {
     /// Write to this file instead of standard output
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
-    /// Format of the pairs, whatever the file's name [default: jsonl]
+    /// Format of the pairs [default: that of a .env, .csv or .yaml file, or else jsonl]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<ExportFormat>,
     /// Remove the prefix from the keys; `import --prefix` restores it
     #[arg(long, requires = "prefix")]
     pub(crate) strip_prefix: bool,
-    /// Leave out the keys that have a lease, such as locks and service registrations
+    /// Leave out the keys that have a lease, such as service registrations
     #[arg(long)]
     pub(crate) skip_leased: bool,
     #[command(flatten)]

@@ -9,6 +9,13 @@ use tokio::process::{Child, Command};
 /// Opens a file that the user may be unable to read.
 pub(crate) const METADATA_ONLY: OFlags = OFlags::PATH;
 
+/// The extended attributes that decide who may read a file: its ACL and its security label.
+pub(crate) const ACCESS_ATTRIBUTES: &[&str] = &[
+    "system.posix_acl_access",
+    "security.selinux",
+    "security.SMACK64",
+];
+
 /// A pipe takes a write of this size whole, or not at all if the process is killed.
 pub(crate) const ATOMIC_WRITE_BYTES_MAX: usize = 4096;
 

@@ -1,4 +1,4 @@
-//! How each system finds the processes of a job, and opens files (ADR 0044).
+//! How each system finds the processes of a job, and opens and protects files (ADR 0044).
 
 #[cfg(all(target_os = "linux", not(hstore_portable)))]
 mod linux;

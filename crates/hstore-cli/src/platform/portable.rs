@@ -10,6 +10,8 @@ use tokio::process::{Child, Command};
 
 pub(crate) const METADATA_ONLY: OFlags = OFlags::NONBLOCK;
 
+pub(crate) const ACCESS_ATTRIBUTES: &[&str] = &[];
+
 pub(crate) const ATOMIC_WRITE_BYTES_MAX: usize = 512;
 
 pub(crate) fn adopt_orphans() {}

@@ -15,7 +15,10 @@ pub(super) fn data(out: &mut dyn Write, view: View, data: &Data) -> io::Result<(
     let ok = view.ok();
     match data {
         Data::Value(pair) if view.base64 => writeln!(out, "{}", text::to_base64(&pair.value)),
-        Data::Value(pair) => writeln!(out, "{}", text::display_value(&pair.value)),
+        Data::Value(pair) if view.is_terminal => {
+            writeln!(out, "{}", text::display_value(&pair.value))
+        }
+        Data::Value(pair) => out.write_all(&pair.value).and_then(|()| writeln!(out)),
         Data::Values(rows) => rows.iter().try_for_each(|(key, pair)| match pair {
             Some(pair) => writeln!(out, "{}  {}", view.text(key), view.text(&pair.value)),
             None => writeln!(out, "{}  (not found)", view.text(key)),

@@ -403,7 +403,7 @@ fn exported_files_keep_their_owner_and_honor_setgid() {
     };
     fs::create_dir(world.path("out")).unwrap();
     set("out", (0, 70), 0o2750);
-    for name in ["out/old", "one.env"] {
+    for name in ["out/old", "one.jsonl"] {
         world.file(name, b"");
         set(name, (71, 72), 0o640);
     }
@@ -415,11 +415,11 @@ fn exported_files_keep_their_owner_and_honor_setgid() {
     );
     node.cli("export a/ --dir out --mode 640 --owner 73").ok();
     assert_eq!(access("out/old"), (73, 72, 0o640));
-    node.cli("export a/ --file one.env").ok();
-    assert_eq!(access("one.env"), (71, 72, 0o640));
-    node.cli("export a/ --file one.env --owner :74 --mode 660")
+    node.cli("export a/ --file one.jsonl").ok();
+    assert_eq!(access("one.jsonl"), (71, 72, 0o640));
+    node.cli("export a/ --file one.jsonl --owner :74 --mode 660")
         .ok();
-    assert_eq!(access("one.env"), (71, 74, 0o660));
+    assert_eq!(access("one.jsonl"), (71, 74, 0o660));
     node.cli("export a/ --dir out --owner no-such-user")
         .failed(2, "numeric ID");
 

@@ -96,6 +96,11 @@ impl Encoder {
         Ok(())
     }
 
+    /// Returns whether the format can hold a key that ends with a slash, such as a folder of Consul.
+    pub(in crate::run) fn holds_folder(&self, key: &[u8]) -> bool {
+        !key.is_empty() && self.format != ExportFormat::Env
+    }
+
     /// Passes the output to `write`, except for the end of the last record.
     pub(in crate::run) fn drain<E>(
         &mut self,

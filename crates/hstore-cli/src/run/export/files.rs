@@ -34,6 +34,8 @@ const BURST_TIME_MAX: Duration = Duration::from_secs(10);
 const NAMES_BYTES_MAX: usize = 32 << 20;
 const ENTRY_BYTES: usize = 100;
 
+const UNSAFE_NAME: &str = "its name is not a safe path";
+
 /// The names that an update could not write, with the reasons.
 type Skipped = BTreeSet<(Vec<u8>, &'static str)>;
 
@@ -294,11 +296,14 @@ impl Exporter<'_> {
             for pair in page.pairs {
                 let name = pair.key.get(start..).unwrap_or_default();
                 names_bytes += name.len() + ENTRY_BYTES;
-                if !tree::is_valid(name) {
+                if pair.key.ends_with(b"/") {
+                    // Its value tells whether it is only a folder, as in Consul.
+                    changed.insert(pair.key);
+                } else if !tree::is_valid(name) {
                     let reason = if name.starts_with(b"/") {
                         "end the prefix with that slash"
                     } else {
-                        "its name is not a safe path"
+                        UNSAFE_NAME
                     };
                     skipped.insert((name.to_vec(), reason));
                 } else if !self.mirror.keep(name, pair.mod_revision.0) {
@@ -321,10 +326,15 @@ impl Exporter<'_> {
             while let Some(page) = values.next().await? {
                 let pairs = page.pairs.iter().filter(|it| changed.contains(&it.key));
                 for pair in pairs.filter(|it| it.lease == 0 || !self.args.skip_leased) {
-                    link.found.observe(pair);
-                    self.mirror
-                        .add(&pair.key[start..], pair.mod_revision.0, &pair.value)
-                        .map_err(|error| Failure::file(&self.dir, error))?;
+                    let name = &pair.key[start..];
+                    if !pair.key.ends_with(b"/") {
+                        link.found.observe(pair);
+                        self.mirror
+                            .add(name, pair.mod_revision.0, &pair.value)
+                            .map_err(|error| Failure::file(&self.dir, error))?;
+                    } else if !pair.value.is_empty() {
+                        skipped.insert((name.to_vec(), UNSAFE_NAME));
+                    }
                 }
             }
         }

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::tree::{self, Listings, Tree};
 use crate::input::read_bounded;
-use crate::ownership::{NOT_INHERITED, Owner};
+use crate::ownership::{NOT_INHERITED, Owner, copy_access_attributes};
 use crate::run::reconcile::{self, Position};
 use crate::text::escape;
 use crate::text::{from_base64, to_base64};
@@ -231,6 +231,11 @@ impl Mirror {
         }
         self.state
             .create(self.staged.len().to_string().as_bytes(), value, |file| {
+                if replaced.is_some()
+                    && let Ok(replaced) = self.root.open(name)
+                {
+                    copy_access_attributes(file, &replaced, &directory)?;
+                }
                 if !owner.inherit(file, replaced.as_ref(), &directory)? {
                     self.notes.insert(NOT_INHERITED.to_owned());
                 }

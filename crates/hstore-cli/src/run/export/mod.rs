@@ -45,7 +45,7 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     let keys = KeyRange::prefix(&prefix);
     let mut file = match args.file.clone() {
         // Opening a named pipe blocks until it has a reader.
-        Some(path) => Some(blocking(move || AtomicFile::create(&path, mode(&path))).await?),
+        Some(path) => Some(blocking(move || AtomicFile::create(&path, MODE)).await?),
         None => None,
     };
     if let Some((file, path)) = file.as_ref().zip(args.file.as_ref())
@@ -103,6 +103,8 @@ struct Records {
     encoder: Encoder,
     stripped_len: usize,
     skip_leased: bool,
+    /// Whether the output follows the keys, so that one with a lease does not outlive it.
+    is_live: bool,
     /// The number of encoded pairs.
     count: u64,
     /// The number of pairs that have a lease, whether they were encoded or not.
@@ -110,17 +112,13 @@ struct Records {
 }
 
 impl Records {
-    fn new(
-        view: View,
-        format: Option<ExportFormat>,
-        stripped_len: usize,
-        skip_leased: bool,
-    ) -> Records {
+    fn new(view: View, format: ExportFormat, stripped_len: usize, skip_leased: bool) -> Records {
         Records {
             view,
-            encoder: Encoder::new(format.unwrap_or(ExportFormat::Jsonl)),
+            encoder: Encoder::new(format),
             stripped_len,
             skip_leased,
+            is_live: false,
             count: 0,
             leased: 0,
         }
@@ -128,17 +126,25 @@ impl Records {
 
     fn of_export(context: &Context, args: &Export, prefix_len: usize) -> Records {
         let stripped_len = if args.strip_prefix { prefix_len } else { 0 };
-        Records::new(context.view, args.format, stripped_len, args.skip_leased)
+        let format = choose_format(args.file.as_deref(), args.format);
+        Records {
+            is_live: args.follow.watch,
+            ..Records::new(context.view, format, stripped_len, args.skip_leased)
+        }
     }
 
     fn push(&mut self, pairs: &[KeyValue]) -> Result<(), Failure> {
         for pair in pairs {
+            let key = pair.key.get(self.stripped_len..).unwrap_or_default();
+            let is_folder = pair.key.ends_with(b"/") && pair.value.is_empty();
+            if is_folder && !self.encoder.holds_folder(key) || is_lock(pair) && !self.is_live {
+                continue;
+            }
             self.leased += u64::from(pair.lease != 0);
             if pair.lease != 0 && self.skip_leased {
                 continue;
             }
             self.count += 1;
-            let key = pair.key.get(self.stripped_len..).unwrap_or_default();
             self.encoder.push(key, &pair.value).map_err(|reason| {
                 let key = text::excerpt(&self.view.text(&pair.key), 100);
                 Failure::Usage(format!("cannot export the key {key}: {reason}"))
@@ -160,21 +166,34 @@ impl Records {
     }
 }
 
+/// A lock or an election has one key for each contender, named after its lease. A permanent copy
+/// would block it forever.
+fn is_lock(pair: &KeyValue) -> bool {
+    pair.lease != 0 && pair.key.ends_with(format!("/{:x}", pair.lease).as_bytes())
+}
+
 fn leased_note(leased: u64) -> String {
     format!(
-        "the export has {} with a lease; once imported, such a key never expires, and a lock's key \
-         blocks that lock. --skip-leased leaves them out",
+        "the export has {} with a lease; once imported, such a key never expires. --skip-leased \
+         leaves them out",
         text::count(leased, "key")
     )
 }
 
-/// The file's name never selects the format, because scripts rely on JSON Lines in `out.json`.
+/// A shell or a spreadsheet would evaluate JSON in a file that has the name of its own format.
+/// `.json` selects nothing, because scripts rely on JSON Lines in `out.json`.
+fn choose_format(file: Option<&Path>, given: Option<ExportFormat>) -> ExportFormat {
+    let named = named_format(file).filter(|it| *it != ExportFormat::Json);
+    given.or(named).unwrap_or(ExportFormat::Jsonl)
+}
+
+fn named_format(file: Option<&Path>) -> Option<ExportFormat> {
+    ExportFormat::from_str(&super::import::extension(file?), true).ok()
+}
+
 fn extension_note(file: Option<&Path>, format: Option<ExportFormat>) -> Option<String> {
-    let extension = super::import::extension(file?);
-    let named = ExportFormat::from_str(&extension, true).ok()?;
-    (format.is_none() && named != ExportFormat::Jsonl).then(|| {
-        format!("the file contains JSON Lines; to match its name, pass --format {extension}")
-    })
+    (format.is_none() && named_format(file) == Some(ExportFormat::Json))
+        .then(|| "the file contains JSON Lines; to match its name, pass --format json".to_owned())
 }
 
 /// Returns the permissions of the file being replaced, which its owner chose.

@@ -13,7 +13,7 @@ use hstore_core::error::CodedError;
 use hstore_core::record::Record;
 use hstore_term::CommandError;
 
-use super::{Records, extension_note, leased_note, mode, write};
+use super::{MODE, Records, choose_format, extension_note, leased_note, mode, write};
 use crate::args::ExportFormat;
 use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
@@ -30,13 +30,13 @@ pub struct ExportOptions {
     /// Write to this file instead of standard output.
     #[arg(long)]
     pub file: Option<PathBuf>,
-    /// Format of the pairs, whatever the file's name [default: jsonl]
+    /// Format of the pairs [default: that of a .env, .csv or .yaml file, or else jsonl]
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<ExportFormat>,
     /// Remove the prefix from the keys; `hstore-cli import --prefix` restores it.
     #[arg(long)]
     strip_prefix: bool,
-    /// Leave out the keys that have a lease, such as locks, which an import would make permanent.
+    /// Leave out the keys that have a lease, such as service registrations, which an import would make permanent.
     #[arg(
         long,
         value_name = "BOOL",
@@ -97,7 +97,7 @@ impl<'a> ExportWriter<'a> {
         let mut destination = Destination::default();
         let mut notes = Vec::new();
         if let Some(path) = &options.file {
-            let file = AtomicFile::create(path, mode(path))?;
+            let file = AtomicFile::create(path, MODE)?;
             if !file.set_access(mode(path), Owner::default())? {
                 notes.push(NOT_INHERITED.to_owned());
             }
@@ -115,7 +115,7 @@ impl<'a> ExportWriter<'a> {
             options,
             records: Records::new(
                 View::default(),
-                options.format,
+                choose_format(options.file.as_deref(), options.format),
                 stripped_len,
                 options.skip_leased,
             ),
