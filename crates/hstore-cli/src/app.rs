@@ -124,6 +124,7 @@ impl App {
         };
         let mut context = app.context(&app.apply_timeout(client), line, false);
         context.interactive &= !is_script;
+        context.can_ask &= !is_script;
         run_one(&context, command).await
     }
 
@@ -189,6 +190,7 @@ impl App {
             },
             timeout: self.global.timeout,
             interactive,
+            can_ask: hstore_term::prompt::can_ask(),
             progress: io::stderr().is_terminal() && self.format() == Format::Table,
         }
     }

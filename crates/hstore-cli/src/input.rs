@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use hstore_client::KeyRange;
-use hstore_term::output::eprint_text;
+use hstore_term::prompt;
 use tokio::net::unix::pipe::Receiver;
 
 use crate::failure::Failure;
@@ -100,11 +100,9 @@ pub(crate) async fn wait_for_line() -> io::Result<()> {
 /// Prompts for confirmation on the terminal. The default is no.
 pub(crate) async fn confirm(question: &str) -> Result<bool, Failure> {
     let failure = |error| Failure::io("terminal", error);
-    eprint_text(format_args!("{question} [y/N] "));
+    prompt::show_question(question).map_err(failure)?;
     wait_for_line().await.map_err(failure)?;
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(failure)?;
-    Ok(matches!(line.to_ascii_lowercase().trim(), "y" | "yes"))
+    prompt::read_answer().map_err(failure)
 }
 
 /// Runs I/O on a blocking thread so that Ctrl-C is still handled. The thread keeps running after

@@ -1,31 +1,90 @@
 //! Confirmation and password prompts. Each follows the lines that are queued for the terminal.
 
+use std::fs::File;
 use std::io::{self, BufRead, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
 
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 
-use crate::sink;
+use crate::{CommandError, ErrorCode, Exit, escape, sink};
 
-/// Returns whether stdin and stderr are both terminals.
-pub fn is_interactive() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
+/// What a destructive command destroys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Only what its arguments name.
+    Named,
+    /// More than that, as an unset variable in a script could.
+    Unnamed,
 }
 
-/// Prompts for yes or no, defaulting to no.
-pub fn confirm(question: &str) -> bool {
-    sink::flush();
-    let mut stderr = io::stderr().lock();
-    if write!(stderr, "{question} [y/N] ")
-        .and_then(|()| stderr.flush())
-        .is_err()
-    {
-        return false;
+/// How a destructive command proceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consent {
+    /// It runs.
+    Given,
+    /// It asks first.
+    Ask,
+    /// It fails, because it needs `--yes`.
+    Missing,
+}
+
+impl Consent {
+    /// Applies the rule that both programs share.
+    pub fn of(scope: Scope, has_yes: bool, can_ask: bool) -> Consent {
+        match scope {
+            _ if has_yes => Consent::Given,
+            _ if can_ask => Consent::Ask,
+            Scope::Named => Consent::Given,
+            Scope::Unnamed => Consent::Missing,
+        }
     }
-    let mut input = String::new();
-    let read = io::stdin().read_line(&mut input);
-    read.is_ok() && matches!(input.trim(), "y" | "Y" | "yes" | "Yes")
+}
+
+/// Returns whether stdin is a terminal.
+pub fn can_ask() -> bool {
+    io::stdin().is_terminal()
+}
+
+/// Returns the message for [`Consent::Missing`].
+pub fn missing_consent(question: &str) -> String {
+    format!("{question} This requires confirmation; in a script, pass --yes")
+}
+
+/// Shows a question on the terminal, even if stderr is redirected.
+pub fn show_question(question: &str) -> io::Result<()> {
+    sink::flush();
+    let text = format!("{} [y/N] ", escape::line(question));
+    let write = |mut terminal: File| terminal.write_all(text.as_bytes());
+    // A shell opens the terminal only for reading after `< /dev/tty`.
+    write(io::stdin().as_fd().try_clone_to_owned()?.into())
+        .or_else(|_| write(File::options().write(true).open("/dev/tty")?))
+}
+
+/// Reads the answer to a question. The default is no.
+pub fn read_answer() -> io::Result<bool> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line)?;
+    Ok(matches!(line.to_ascii_lowercase().trim(), "y" | "yes"))
+}
+
+/// Asks for yes or no.
+pub fn confirm(question: &str) -> bool {
+    show_question(question).is_ok() && read_answer().unwrap_or(false)
+}
+
+/// Fails unless a destructive command may run.
+pub fn require_consent(scope: Scope, has_yes: bool, question: &str) -> Result<(), CommandError> {
+    let refusal = |message: String| CommandError::new(ErrorCode::InvalidArgument, message);
+    match Consent::of(scope, has_yes, can_ask()) {
+        Consent::Given => Ok(()),
+        Consent::Ask if confirm(question) => Ok(()),
+        Consent::Ask => {
+            Err(refusal("canceled; nothing was changed".to_owned()).exit(Exit::Failure))
+        }
+        Consent::Missing => Err(refusal(missing_consent(question))),
+    }
 }
 
 /// Prints `prompt` and reads a line from the terminal with echo disabled. Returns an `Interrupted`

@@ -139,6 +139,9 @@ pub(crate) struct Compact {
     /// Also remove the discarded values from the files of every member, and list what is left
     #[arg(long)]
     pub(crate) erase: bool,
+    /// Skip the confirmation prompt; a script needs this without REVISION or --erase
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 /// Arguments for `hash`.

@@ -16,9 +16,16 @@ pub(crate) enum Auth {
         /// List the changes without making them
         #[arg(long)]
         dry_run: bool,
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Disable authentication
-    Disable,
+    Disable {
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Replace the key that signs login tokens, which ends all of them
     RotateKey,
     /// Show whether authentication is enabled
@@ -40,6 +47,9 @@ pub(crate) enum User {
     Delete {
         /// User name
         name: String,
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List all users
     List,
@@ -81,6 +91,9 @@ pub(crate) enum Role {
     Delete {
         /// Role name
         name: String,
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List all roles
     List,

@@ -6,11 +6,11 @@ use hstore_client::dns::await_lookup;
 use hstore_client::v1::{MemberStatus, Role, SettingChange};
 use hstore_client::{Client, Error, ErrorCode, KeyRange, Read, Revision};
 use hstore_term::output::eprint_line;
+use hstore_term::prompt::Scope;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::args::{self, Alarm, Leader};
 use crate::failure::Failure;
-use crate::input::confirm;
 use crate::render;
 use crate::report::{Data, Hash, HashRow};
 use crate::run::Context;
@@ -54,10 +54,10 @@ pub(super) async fn member(context: &Context, command: &args::Member) -> Result<
         args::Member::Remove { node, yes } => {
             let (_, cluster) = context.cluster().await?;
             let id = resolve(client, node).await?;
-            let question = format!("Permanently remove {node} from {cluster}?");
-            if context.interactive && !yes && !confirm(&question).await? {
-                return Err(Failure::interrupted("canceled; no member was removed"));
-            }
+            let question = async { Ok(Some(format!("Permanently remove {node} from {cluster}?"))) };
+            context
+                .require_consent(Scope::Named, *yes, question)
+                .await?;
             client.remove_member(id).await?
         }
     };
@@ -109,6 +109,18 @@ pub(super) async fn compact(context: &Context, args: &args::Compact) -> Result<D
         Some(revision) => super::past::to_compact(context, revision).await?,
         None => current_revision(&context.client).await?,
     };
+    let question = async {
+        Ok(Some(format!(
+            "Discard the history of all keys before rev {target} in {}? Earlier changes can then \
+             no longer be read or undone.",
+            context.cluster().await?.1
+        )))
+    };
+    let scope = match args.revision {
+        None if !args.erase => Scope::Unnamed,
+        _ => Scope::Named,
+    };
+    context.require_consent(scope, args.yes, question).await?;
     let compacted = if args.wait {
         context.client.compact_and_wait(target).await
     } else {

@@ -22,15 +22,23 @@ pub(super) async fn auth(context: &Context, command: &Auth) -> Result<Data, Fail
     let client = &context.client;
     match command {
         Auth::Enable => client.enable_auth().await?,
-        Auth::Apply { file, dry_run } => return apply(context, file, *dry_run).await,
-        Auth::Disable => client.disable_auth().await?,
+        Auth::Apply { file, dry_run, yes } => return apply(context, file, *dry_run, *yes).await,
+        Auth::Disable { yes } => {
+            context.confirm(*yes, "Disable authentication").await?;
+            client.disable_auth().await?;
+        }
         Auth::RotateKey => revoke(context, client.rotate_signing_key()).await?,
         Auth::Status => return Ok(Data::Auth(AuthData::Status(client.auth_status().await?))),
     }
     Ok(Data::Auth(AuthData::Done))
 }
 
-async fn apply(context: &Context, file: &Path, is_dry_run: bool) -> Result<Data, Failure> {
+async fn apply(
+    context: &Context,
+    file: &Path,
+    is_dry_run: bool,
+    has_yes: bool,
+) -> Result<Data, Failure> {
     let client = &context.client;
     let accounts = Accounts::read(file)?;
     let note = |text: &str| render::note(context.view.format, text);
@@ -48,6 +56,15 @@ async fn apply(context: &Context, file: &Path, is_dry_run: bool) -> Result<Data,
     }
     let changes = accounts.plan(client).await?;
     if !is_dry_run {
+        let deleted = changes.iter().filter_map(|change| match change {
+            AccountChange::DeleteUser(name) => Some(name.as_str()),
+            _ => None,
+        });
+        let deleted: Vec<&str> = deleted.collect();
+        if !deleted.is_empty() {
+            let action = format!("Delete the users {}", deleted.join(", "));
+            context.confirm(has_yes, &action).await?;
+        }
         for (done, change) in changes.iter().enumerate() {
             if let Err(error) = accounts.apply(client, change).await {
                 for text in render::auth::describe(context.view, &changes[..done]) {
@@ -83,7 +100,12 @@ pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Fail
             };
             client.add_user(name, password.as_deref()).await?;
         }
-        User::Delete { name } => revoke(context, client.delete_user(name)).await?,
+        User::Delete { name, yes } => {
+            context
+                .confirm(*yes, &format!("Delete the user {name}"))
+                .await?;
+            revoke(context, client.delete_user(name)).await?;
+        }
         User::List => return Ok(Data::Auth(AuthData::Users(client.users().await?))),
         User::Show { name } => {
             let roles = client.roles_of(name).await?;
@@ -110,7 +132,12 @@ pub(super) async fn role(context: &Context, command: &Role) -> Result<Data, Fail
     let client = &context.client;
     match command {
         Role::Add { name } => client.add_role(name).await?,
-        Role::Delete { name } => revoke(context, client.delete_role(name)).await?,
+        Role::Delete { name, yes } => {
+            context
+                .confirm(*yes, &format!("Delete the role {name}"))
+                .await?;
+            revoke(context, client.delete_role(name)).await?;
+        }
         Role::List => return Ok(Data::Auth(AuthData::Roles(client.roles().await?))),
         Role::Show { name } => {
             let permissions = client.permissions_of(name).await?;

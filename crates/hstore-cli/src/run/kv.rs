@@ -7,11 +7,11 @@ use std::io::Write as _;
 use hstore_client::etcdserverpb::TxnRequest;
 use hstore_client::etcdserverpb::response_op::Response;
 use hstore_client::{ErrorCode, KeyRange, KeyValue, Read, Revision, txn};
+use hstore_term::prompt::Scope;
 
 use super::{Context, output, past, undo};
 use crate::args::{Consistency, Delete, Format, ListOptions, Scan};
 use crate::failure::Failure;
-use crate::input::confirm;
 use crate::render::View;
 use crate::report::Data;
 use crate::{render, text};
@@ -27,9 +27,6 @@ pub(super) async fn get(
         .get(key.clone(), past::read_options(context, mode).await?)
         .await?;
     let pair = response.value.ok_or_else(|| not_found(context, &key))?;
-    note_escapes(context.view, || {
-        text::display_value(&pair.value) != pair.value
-    });
     Ok(Data::Value(pair))
 }
 
@@ -94,15 +91,18 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
     } else {
         None
     };
-    if let Some((_, cluster)) = &cluster
-        && context.interactive
-        && !args.yes
-    {
-        let count = client.count(keys.clone(), Read::default()).await?.value;
-        let question = format!("Delete {} in {cluster}?", text::count(count, "key"));
-        if count > 0 && !confirm(&question).await? {
-            return Err(Failure::interrupted("canceled; no keys were deleted"));
-        }
+    if let Some((_, cluster)) = &cluster {
+        let question = async {
+            let count = client.count(keys.clone(), Read::default()).await?.value;
+            let keys = text::count(count, "key");
+            Ok((count > 0).then(|| format!("Delete {keys} in {cluster}?")))
+        };
+        let scope = if key.is_empty() {
+            Scope::Unnamed
+        } else {
+            Scope::Named
+        };
+        context.require_consent(scope, args.yes, question).await?;
     }
     let response = client.delete(keys.clone()).await?;
     let count = response.value;

@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use hstore_client::{Client, KeyRange};
 use hstore_core::id::ClusterId;
+use hstore_term::prompt::{Consent, Scope, missing_consent};
 
 use crate::args::{Command, Snapshot};
 use crate::contexts::Settings;
@@ -74,13 +75,44 @@ pub(crate) struct Context {
     pub(crate) view: View,
     /// The value of `--timeout`, if given.
     pub(crate) timeout: Option<Duration>,
-    /// Whether the user can be prompted on a terminal.
+    /// Whether standard input and standard error are a terminal.
     pub(crate) interactive: bool,
+    /// Whether a confirmation can be read from a terminal.
+    pub(crate) can_ask: bool,
     /// Whether to draw progress bars on stderr.
     pub(crate) progress: bool,
 }
 
 impl Context {
+    /// Fails unless a destructive command may run. `question` is evaluated only if it is shown, and
+    /// is `None` if there is nothing to destroy.
+    pub(crate) async fn require_consent(
+        &self,
+        scope: Scope,
+        has_yes: bool,
+        question: impl Future<Output = Result<Option<String>, Failure>>,
+    ) -> Result<(), Failure> {
+        let consent = Consent::of(scope, has_yes, self.can_ask);
+        if consent == Consent::Given {
+            return Ok(());
+        }
+        match question.await? {
+            Some(question) if consent == Consent::Missing => {
+                Err(Failure::Usage(missing_consent(&question)))
+            }
+            Some(question) if !crate::input::confirm(&question).await? => {
+                Err(Failure::interrupted("canceled; nothing was changed"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Context::require_consent`], for an `action` that names what it destroys.
+    pub(crate) async fn confirm(&self, has_yes: bool, action: &str) -> Result<(), Failure> {
+        let question = async { Ok(Some(format!("{action} in {}?", self.cluster().await?.1))) };
+        self.require_consent(Scope::Named, has_yes, question).await
+    }
+
     /// Binds all later requests to the responding cluster. Returns its ID, and its label in prompts.
     pub(crate) async fn cluster(&self) -> Result<(ClusterId, String), Failure> {
         let (id, name) = self.client.cluster_identity().await?;

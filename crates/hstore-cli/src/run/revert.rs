@@ -9,6 +9,7 @@ use futures::future::OptionFuture;
 use futures::stream::{self, LocalBoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hstore_client::{Client, ErrorCode, KeyRange, KeyValue, Revision};
+use hstore_term::prompt::{Consent, Scope, missing_consent};
 
 use super::plan::{
     Differences, Plan, converge, differences, join, rebase, require_disjoint, stored, with_current,
@@ -27,10 +28,11 @@ pub(super) async fn run(context: &Context, args: &Revert) -> Result<Data, Failur
         .map(|key| context.input.range(key, args.prefix));
     let ranges = &ranges.collect::<Result<Vec<_>, _>>()?;
     require_disjoint(ranges)?;
-    if ranges[0] == KeyRange::all() && !(options.yes || options.dry_run || context.interactive) {
-        return Err(Failure::usage(
-            "an empty prefix reverts every key; pass --yes to confirm",
-        ));
+    let has_yes = options.yes || options.dry_run;
+    if ranges[0] == KeyRange::all()
+        && Consent::of(Scope::Unnamed, has_yes, context.can_ask) == Consent::Missing
+    {
+        return Err(Failure::Usage(missing_consent("Revert every key?")));
     }
     match revert(context, args, ranges).await {
         Err(failure) => Err(compacted::explain_revert(context, args, ranges, failure).await),

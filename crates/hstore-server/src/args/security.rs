@@ -30,6 +30,9 @@ pub(crate) enum TokenCommand {
         /// Token ID, as shown by `token list`.
         #[arg(value_name = "ID")]
         id: String,
+        /// Skip the confirmation prompt.
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         selector: ClusterSelector,
     },
@@ -85,6 +88,9 @@ pub(crate) enum CertificateCommand {
         /// Revoke all certificates of this user instead.
         #[arg(long, value_name = "USER", conflicts_with = "serial")]
         all_of: Option<String>,
+        /// Skip the confirmation prompt.
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         selector: ClusterSelector,
     },
@@ -104,6 +110,9 @@ pub(crate) enum TlsCommand {
         /// Stop trusting the previous CA; its certificates and join tokens stop working.
         #[arg(long)]
         finish: bool,
+        /// Skip the confirmation prompt, and finish even if that locks users out.
+        #[arg(short, long, requires = "finish")]
+        yes: bool,
         #[command(flatten)]
         rollout: Rollout,
     },

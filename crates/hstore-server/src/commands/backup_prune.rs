@@ -3,7 +3,8 @@
 use hstore_backup::catalog::Catalog;
 use hstore_backup::restore::{Archive, timestamp};
 use hstore_client::local::Registry;
-use hstore_term::{CommandError, Exit, command_error, output, prompt};
+use hstore_term::prompt::{Scope, require_consent};
+use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::{Value, json};
 
 use crate::args::{Output, Prune};
@@ -43,7 +44,8 @@ pub(super) async fn run(
     }
     if !selected.is_empty() {
         if !args.dry_run {
-            confirm(args)?;
+            let question = "Delete these backups? No point in them can be restored afterward.";
+            require_consent(Scope::Unnamed, args.yes, question)?;
         }
         let clusters: Vec<_> = selected.iter().map(|it| it.cluster()).collect();
         archive.check_stopped(&clusters).await?;
@@ -95,20 +97,4 @@ fn describe(archive: &Archive, catalog: &Catalog) -> String {
         None => "it has no successor here, so this may be the only copy of its data".to_owned(),
     };
     format!("cluster {cluster}: {contents}; {successor}")
-}
-
-fn confirm(args: &Prune) -> Result<(), CommandError> {
-    if args.yes {
-        return Ok(());
-    }
-    if !prompt::is_interactive() {
-        return Err(
-            command_error!(InvalidArgument, "deleting a backup requires confirmation")
-                .hint("check the list with --dry-run, then pass --yes"),
-        );
-    }
-    if prompt::confirm("Delete these backups? No point in them can be restored afterward.") {
-        return Ok(());
-    }
-    Err(command_error!(InvalidArgument, "nothing was deleted").exit(Exit::Failure))
 }

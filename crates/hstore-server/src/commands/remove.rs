@@ -4,7 +4,8 @@
 use hstore_client::AdminClient;
 use hstore_client::health::ClusterHealth;
 use hstore_proto::hstore::v1::Member;
-use hstore_term::{CommandError, Exit, command_error, output};
+use hstore_term::prompt::{Scope, require_consent};
+use hstore_term::{CommandError, Exit, output};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -15,9 +16,7 @@ use crate::render::members::health_summary;
 pub(super) async fn run(remove: &Remove, output: Output) -> Result<Exit, CommandError> {
     let mut view = discover::find_cluster(&remove.selector, Some(&remove.node)).await?;
     let member = view.member(&remove.node)?.clone();
-    if !remove.yes {
-        confirm(&view, &member)?;
-    }
+    require_consent(Scope::Named, remove.yes, &question(&view, &member))?;
     if !output.is_json() && !ClusterHealth::of(&view.description).has_quorum {
         output::eprint_line(format_args!(
             "{}\nwaiting up to {} for a quorum, which a removal needs; start the voters that are \
@@ -78,27 +77,16 @@ async fn rotations(node: &AdminClient) -> Vec<&'static str> {
     needed.map(|(_, step)| step).collect()
 }
 
-fn confirm(view: &ClusterView, member: &Member) -> Result<(), CommandError> {
+fn question(view: &ClusterView, member: &Member) -> String {
     let cluster = &view.description.cluster_name;
     let name = &member.name;
     let voters = view.description.members.iter().filter(|row| row.voter);
     let remaining = voters
         .filter(|row| row.member.as_ref() != Some(member))
         .count();
-    if !hstore_term::prompt::is_interactive() {
-        return Err(command_error!(
-            InvalidArgument,
-            "removing {name} from cluster {cluster} is permanent and requires confirmation"
-        )
-        .hint("pass --yes to confirm"));
-    }
-    let question = format!(
+    format!(
         "Permanently remove {name} from cluster {cluster} ({})? {remaining} voter{} will remain.",
         view.id(),
         if remaining == 1 { "" } else { "s" }
-    );
-    if hstore_term::prompt::confirm(&question) {
-        return Ok(());
-    }
-    Err(command_error!(InvalidArgument, "nothing was removed").exit(Exit::Failure))
+    )
 }

@@ -105,10 +105,7 @@ async fn confirm_quorum_loss(
         if !check.is_whole_cluster {
             output::eprint_line(format_args!("warning: {effect}; it will accept no writes"));
             let question = format!("Stop anyway, in cluster {cluster} ({id:016x})?");
-            if !stop.yes && prompt::is_interactive() && !prompt::confirm(&question) {
-                let error = command_error!(ClusterUnhealthy, "nothing was stopped");
-                return Err(error.exit(Exit::Failure));
-            }
+            prompt::require_consent(prompt::Scope::Named, stop.yes, &question)?;
         } else if !output.is_json() {
             output::eprint_line(format_args!("note: {effect}"));
         }

@@ -1,7 +1,8 @@
 //! `upgrade status` and `upgrade finish`: show or end the rollback window.
 
 use hstore_proto::hstore::v1::UpgradeStatus;
-use hstore_term::{CommandError, ErrorCode, Exit, command_error, escape, output, prompt};
+use hstore_term::prompt::{Scope, require_consent};
+use hstore_term::{CommandError, ErrorCode, Exit, escape, output};
 use serde_json::json;
 
 use crate::args::{Output, UpgradeCommand};
@@ -23,8 +24,8 @@ pub(super) async fn run(command: UpgradeCommand, output: Output) -> Result<Exit,
         })?;
     if let UpgradeCommand::Finish { yes, .. } = command {
         let was_open = is_open(&status);
-        if !yes && was_open && prompt::is_interactive() {
-            confirm(&view, &status)?;
+        if was_open {
+            require_consent(Scope::Named, yes, &question(&view, &status))?;
         }
         status = node.finish_upgrade().await.map_err(|error| {
             let error = CommandError::from(error);
@@ -46,17 +47,13 @@ fn is_open(status: &UpgradeStatus) -> bool {
     status.cluster_version < status.target_version
 }
 
-fn confirm(view: &ClusterView, status: &UpgradeStatus) -> Result<(), CommandError> {
-    let question = format!(
+fn question(view: &ClusterView, status: &UpgradeStatus) -> String {
+    format!(
         "Finish the upgrade of cluster {} ({})? It can then no longer be rolled back to {}.",
         view.description.cluster_name,
         view.id(),
         status.oldest_release
-    );
-    if prompt::confirm(&escape::line(&question)) {
-        return Ok(());
-    }
-    Err(command_error!(InvalidArgument, "the rollback window stays open").exit(Exit::Failure))
+    )
 }
 
 fn print(view: &ClusterView, status: &UpgradeStatus, output: Output) {

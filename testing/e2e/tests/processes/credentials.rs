@@ -240,7 +240,7 @@ fn single_use_token_admits_one_node_and_removal_erases_its_keys() {
             .unwrap()
     };
     let before = auth_revision();
-    world.server("tls rotate-ca --finish").ok();
+    world.server("tls rotate-ca --finish --yes").ok();
     assert_eq!(
         auth_revision(),
         before + 2,
@@ -497,7 +497,7 @@ fn replacements_and_recoveries_report_the_exposed_ca() {
         is_exposed(&nodes[0]).then_some(())
     });
     world.server("tls rotate-ca").ok();
-    world.server("tls rotate-ca --finish").ok();
+    world.server("tls rotate-ca --finish --yes").ok();
 
     // This member finds the replacement in the log.
     let token = world.server("token create --output json").json();

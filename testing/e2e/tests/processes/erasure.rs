@@ -60,7 +60,7 @@ fn erased_values_are_in_no_file_while_writes_continue() {
         nodes[0].cli(format!("delete {key}")).ok();
     }
     nodes[0].put("recent", "replaced");
-    nodes[0].cli("compact --wait").ok();
+    nodes[0].cli("compact --wait --yes").ok();
     for value in &values {
         assert!(!files_with(&nodes[0], value).is_empty());
     }

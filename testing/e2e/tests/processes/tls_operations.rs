@@ -184,11 +184,9 @@ fn ca_rotation_waits_for_every_member_and_fails_no_write() {
         [0, 1].map(|it| &listed["certificates"][it]["ca"]),
         ["previous", "current"]
     );
-    let finished = world.server("tls rotate-ca --finish");
-    finished.stderr_has("forgotten has no credentials");
-    assert!(!finished.stderr.contains("app has no"));
-    finished.stderr_has("stop working");
-    finished.ok();
+    let refused = world.server("tls rotate-ca --finish");
+    refused.failed(2, "locks out forgotten, until");
+    world.server("tls rotate-ca --finish --yes").ok();
     assert_key_count(&world, &nodes, "new", written + new_writers.finish());
     cli_with(&nodes[2], "old", "get key").failed(6, "auth_failed");
     assert_contains(&world.server("token list --output json").ok(), "[]");

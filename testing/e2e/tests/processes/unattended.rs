@@ -148,7 +148,7 @@ fn happen(
                 "delete app/conf/late",
                 "set app/conf/kept 3",
                 "set other 1",
-                "compact",
+                "compact --yes",
             ] {
                 site.cli(line);
             }
@@ -330,7 +330,7 @@ fn rollback_to_before_all_keys_changes_no_file_and_undoes_nothing() {
     node.restart();
     world.file("in.json", br#"{"a": "1", "b": "1"}"#);
     let change = node.cli("import in.json --prefix app/ --sync");
-    let mut export = node.cli_command("export app/ --file out.env --watch");
+    let mut export = node.cli_command("export app/ --file out.jsonl --watch");
     world.spawn("export", &mut export).await_output("2 pairs");
     node.cli("export app/ --dir out").ok();
     node.stop();
@@ -341,7 +341,7 @@ fn rollback_to_before_all_keys_changes_no_file_and_undoes_nothing() {
 
     undo(&world, &change).failed(4, "no longer have the change");
     assert_eq!(node.cli("get app/other").ok(), "precious\n");
-    for (line, file) in [("--dir out", "out/a"), ("--file out.env", "out.env")] {
+    for (line, file) in [("--dir out", "out/a"), ("--file out.jsonl", "out.jsonl")] {
         let read = || fs::read(world.path(file)).ok();
         let line = format!("export app/ {line}");
         let before = read();
@@ -472,4 +472,22 @@ fn watch_whose_creation_fails_misses_no_change() {
     watch.await_output("retrying");
     is_repaired.store(true, Ordering::SeqCst);
     watch.await_output("app/missed");
+}
+
+#[test]
+fn register_starts_its_program_while_the_store_is_full() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.cli("config set quota-bytes 4MiB").ok();
+    wait_for("the store is full", || {
+        let put = node.kv().put("blob", noise(1, 500_000));
+        put.is_err_and(|status| status.message().contains("space exceeded"))
+    });
+    world.file("program", b"touch started; exec sleep 600");
+    let _register = node.spawn_cli("register", "register services/a a:80 -- sh program");
+    wait_for("the program has started", || world.path("started").exists());
+    node.cli("config set quota-bytes 1GiB").ok();
+    wait_for("the key is published", || {
+        node.cli("get services/a").stdout == "a:80\n"
+    });
 }

@@ -19,6 +19,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use hstore_client::{Client, ErrorCode, KeyRange, Read, Revision};
 use hstore_core::concurrency::is_contender;
 use hstore_term::output::eprint_line;
+use hstore_term::prompt::{Consent, Scope};
 
 use self::apply::{Applied, Sizes};
 pub(super) use self::compare::{
@@ -67,7 +68,7 @@ impl Plan<'_> {
                 .try_buffered(LOOKUPS_MAX)
                 .boxed_local()
         };
-        let asks = context.interactive && !self.options.yes;
+        let asks = Consent::of(Scope::Named, self.options.yes, context.can_ask) == Consent::Ask;
         let mut report = PlanReport {
             is_dry_run: self.options.dry_run,
             revision: base.0,

@@ -8,6 +8,7 @@ use hstore_core::error::CodedError;
 use hstore_proto::hstore::v1::CredentialInfo;
 use hstore_proto::hstore::v1::ListCredentialsResponse;
 use hstore_proto::hstore::v1::revoke_credentials_request::Target;
+use hstore_term::prompt::{Scope, require_consent};
 use hstore_term::{CommandError, Exit, Table, escape, output};
 use serde_json::json;
 
@@ -29,9 +30,17 @@ pub(crate) async fn run(command: CertificateCommand, output: Output) -> Result<E
         CertificateCommand::Revoke {
             serial,
             all_of,
+            yes,
             selector,
         } => {
             let target = serial.map_or(Target::User(all_of.unwrap_or_default()), Target::Serial);
+            let question = match &target {
+                Target::Serial(serial) => {
+                    format!("Revoke the certificate {}?", format_serial(*serial))
+                }
+                Target::User(user) => format!("Revoke all certificates of {user}?"),
+            };
+            require_consent(Scope::Named, yes, &question)?;
             revoke(target, &selector, output).await?;
         }
     }

@@ -6,6 +6,7 @@ use hstore_api::TLS_MIGRATION;
 use hstore_client::AdminClient;
 use hstore_proto::hstore::v1::change_trust_request::Step;
 use hstore_proto::hstore::v1::{CertificateInfo, GetTrustResponse, TlsMode};
+use hstore_term::prompt::{Scope, require_consent};
 use hstore_term::{CommandError, Exit, Table, command_error, output};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -38,9 +39,8 @@ Every member uses the new CA, and still trusts the previous one. Next:
   2. Give each client its new credentials. One with its own password needs only the new ca.pem.
   3. hstore-server tls rotate-ca --finish        stops trusting the previous CA";
 
-const FINISH_WARNING: &str = "\
-warning: certificates, generated passwords and join tokens of the previous CA stop working now, as \
-do clients that trust only that CA";
+const FINISH_QUESTION: &str =
+    "End the certificates, generated passwords and join tokens of the previous CA";
 
 pub(crate) async fn run(command: TlsCommand, output: Output) -> Result<Exit, CommandError> {
     let mut members = Members::find(command.selector()).await?;
@@ -54,8 +54,12 @@ pub(crate) async fn run(command: TlsCommand, output: Output) -> Result<Exit, Com
             require(&mut members, rollout.timeout).await?;
             ("required", REQUIRED)
         }
-        TlsCommand::RotateCa { finish, rollout } if finish => {
-            let text = finish_rotation(&mut members, rollout.timeout, output).await?;
+        TlsCommand::RotateCa {
+            finish,
+            yes,
+            rollout,
+        } if finish => {
+            let text = finish_rotation(&mut members, rollout.timeout, yes).await?;
             ("rotated", text)
         }
         TlsCommand::RotateCa { rollout, .. } => {
@@ -118,7 +122,7 @@ async fn require(members: &mut Members, limit: Duration) -> Result<(), CommandEr
 async fn finish_rotation(
     members: &mut Members,
     limit: Duration,
-    output: Output,
+    has_yes: bool,
 ) -> Result<&'static str, CommandError> {
     let states = members.all_states().await?;
     let Some((_, rotating)) = states.iter().find(|(_, state)| state.rotating) else {
@@ -129,30 +133,36 @@ async fn finish_rotation(
     if let Some((member, _)) = states.iter().find(|(_, state)| has_old_ca(state)) {
         return Err(lagging(member, "the rotation"));
     }
-    if !output.is_json() {
-        output::eprint_line(FINISH_WARNING);
-        // The list is only advice, so a failure must not keep a leaked CA in force.
-        let listed = members
-            .submit(
-                super::certificate::list_with_current,
-                Instant::now() + limit,
-            )
-            .await;
-        let (all, current) = listed.map(|(_node, it)| it).unwrap_or_default();
-        for own in all
-            .credentials
-            .chunk_by(|one, other| one.user == other.user)
-        {
-            if !own.iter().any(|it| current.contains(&it.serial)) {
-                let user = hstore_term::escape::line(&own[0].user);
-                output::eprint_line(format_args!(
-                    "warning: {user} has no credentials of the new CA; run hstore-server credentials"
-                ));
-            }
+    // With --yes, a failure of the list must not keep a leaked CA in force.
+    if !has_yes {
+        let users = users_without_new_credentials(members, limit).await?;
+        let question = format!("{FINISH_QUESTION} in cluster {}?", members.cluster);
+        if users.is_empty() {
+            require_consent(Scope::Named, false, &question)?;
+        } else {
+            let question = format!(
+                "{question} That locks out {}, until you run hstore-server credentials for each.",
+                users.join(", ")
+            );
+            require_consent(Scope::Unnamed, false, &question)?;
         }
     }
     members.take(Step::FinishRotation(true), limit).await?;
     Ok("The previous CA is no longer trusted.")
+}
+
+/// Returns the users whose credentials are all from the previous CA.
+async fn users_without_new_credentials(
+    members: &mut Members,
+    limit: Duration,
+) -> Result<Vec<String>, CommandError> {
+    let list = super::certificate::list_with_current;
+    let (_node, (all, current)) = members.submit(list, Instant::now() + limit).await?;
+    let users = all
+        .credentials
+        .chunk_by(|one, other| one.user == other.user);
+    let outdated = users.filter(|own| !own.iter().any(|it| current.contains(&it.serial)));
+    Ok(outdated.map(|own| own[0].user.clone()).collect())
 }
 
 async fn status(members: &Members, output: Output) -> Exit {

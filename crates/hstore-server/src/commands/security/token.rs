@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hstore_proto::hstore::v1::{JoinTokenEntry, TokenInfo};
+use hstore_term::prompt::{Scope, require_consent};
 use hstore_term::{CommandError, Exit, Table, output};
 use serde_json::json;
 
@@ -19,7 +20,10 @@ pub(crate) async fn run(command: TokenCommand, output: Output) -> Result<Exit, C
             selector,
         } => create(ttl, single_use, &selector, output).await?,
         TokenCommand::List(selector) => list(&selector, output).await?,
-        TokenCommand::Revoke { id, selector } => revoke(&id, &selector, output).await?,
+        TokenCommand::Revoke { id, yes, selector } => {
+            require_consent(Scope::Named, yes, &format!("Revoke the join token {id}?"))?;
+            revoke(&id, &selector, output).await?;
+        }
     }
     Ok(Exit::Ok)
 }

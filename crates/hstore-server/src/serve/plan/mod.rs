@@ -384,7 +384,7 @@ impl Planner<'_> {
     fn confirm_bootstrap(&self, running: &[ClusterView]) -> Result<(), CommandError> {
         let existing: Vec<String> = running.iter().map(ClusterView::summary).collect();
         let existing = existing.join(", ");
-        if self.may_prompt && hstore_term::prompt::is_interactive() {
+        if self.may_prompt && hstore_term::prompt::can_ask() {
             let question = format!(
                 "Cluster {existing} is running. Create a second, separate cluster instead of \
                  joining it?"

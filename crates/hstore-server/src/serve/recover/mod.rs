@@ -32,7 +32,8 @@ use hstore_storage::disk::Disk as _;
 use hstore_storage::os::{DirectoryLock, LockError, OsDisk};
 use hstore_storage::snapshot;
 use hstore_storage::store::StoreError;
-use hstore_term::{CommandError, Exit, command_error, output, prompt};
+use hstore_term::prompt::{Scope, require_consent};
+use hstore_term::{CommandError, Exit, output};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
@@ -217,18 +218,11 @@ fn wait_for_lock<T>(try_lock: impl Fn() -> Result<T, LockError>) -> Result<T, Co
 fn confirm(survivor: &Survivor) -> Result<(), CommandError> {
     let name = survivor.record.current_name();
     let cluster = &survivor.identity.cluster_name;
-    if !prompt::is_interactive() {
-        return Err(command_error!(
-            InvalidArgument,
-            "recovering cluster {cluster} from {name} can lose writes and requires confirmation"
-        )
-        .hint("compare the survivors with --dry-run, then pass --yes to confirm"));
-    }
-    let question = format!("Make {name} the only member of cluster {cluster}?");
-    if prompt::confirm(&question) {
-        return Ok(());
-    }
-    Err(command_error!(InvalidArgument, "nothing was changed").exit(Exit::Failure))
+    let question = format!(
+        "Make {name} the only member of cluster {cluster}? That can lose writes, so compare the \
+         survivors with --dry-run first."
+    );
+    require_consent(Scope::Unnamed, false, &question)
 }
 
 /// Describes the directory as it is now, because an earlier run may have done most of the work.

@@ -232,7 +232,7 @@ impl Holder<'_> {
             Event::CaRotated => {
                 cluster.server("restart n2").ok();
                 cluster.server("tls rotate-ca").ok();
-                cluster.server("tls rotate-ca --finish").ok();
+                cluster.server("tls rotate-ca --finish --yes").ok();
                 cluster.server("stop n2 --standby").ok();
             }
         }
