@@ -66,8 +66,8 @@ impl AtomicFile {
                 Sink::Replacement { target, new } => {
                     let directory = target.with_file_name(".").metadata()?;
                     let replaced = target.metadata().ok();
-                    if let Ok(replaced) = File::open(target) {
-                        copy_access_attributes(new.file(), &replaced, &directory)?;
+                    if replaced.is_some() {
+                        copy_access_attributes(new.file(), target, &directory)?;
                     }
                     (
                         new.file(),

@@ -6,9 +6,10 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
 use std::str::FromStr;
 
-use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr, lgetxattr};
 use rustix::io::Errno;
 
 use crate::platform::ACCESS_ATTRIBUTES;
@@ -138,12 +139,13 @@ impl Owner {
 /// setting the mode, whose group bits are the mask of an ACL.
 pub(crate) fn copy_access_attributes(
     file: &File,
-    replaced: &File,
+    replaced: &Path,
     directory: &Metadata,
 ) -> io::Result<()> {
     for &name in ACCESS_ATTRIBUTES {
-        let wanted = attribute(replaced, name)?;
-        if attribute(file, name)? == wanted {
+        // Unlike an open file, a path needs no permission to read.
+        let wanted = attribute(|value| lgetxattr(replaced, name, value))?;
+        if attribute(|value| fgetxattr(file, name, value))? == wanted {
             continue;
         }
         let result = match wanted {
@@ -163,9 +165,16 @@ pub(crate) fn copy_access_attributes(
     Ok(())
 }
 
-fn attribute(file: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
+/// Returns whether a file has an ACL.
+pub(crate) fn has_acl(file: &File) -> bool {
+    ACCESS_ATTRIBUTES
+        .first()
+        .is_some_and(|&acl| fgetxattr(file, acl, &mut [0; 0][..]).is_ok())
+}
+
+fn attribute(get: impl FnOnce(&mut [u8]) -> Result<usize, Errno>) -> io::Result<Option<Vec<u8>>> {
     let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-    match fgetxattr(file, name, &mut value[..]) {
+    match get(&mut value) {
         Ok(len) => Ok(Some(value[..len].to_vec())),
         Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
         Err(error) => Err(error.into()),

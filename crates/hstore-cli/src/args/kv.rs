@@ -102,6 +102,9 @@ pub(crate) enum Lease {
         /// Lease ID in hexadecimal
         #[arg(value_name = "LEASE", value_parser = lease_id)]
         lease: i64,
+        /// Skip the confirmation prompt
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Show a lease's remaining TTL and attached keys
     Show {

@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 /// Opens a file that the user may be unable to read.
 pub(crate) const METADATA_ONLY: OFlags = OFlags::PATH;
 
-/// The extended attributes that decide who may read a file: its ACL and its security label.
+/// The extended attributes that decide who may read a file: first its ACL, and then its labels.
 pub(crate) const ACCESS_ATTRIBUTES: &[&str] = &[
     "system.posix_acl_access",
     "security.selinux",

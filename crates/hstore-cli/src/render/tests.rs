@@ -73,7 +73,7 @@ fn single_value_renders_without_decoration() {
     for (value, table, raw, field) in [
         (&b"bar"[..], "bar\n", "bar", ("value", "bar")),
         (b"a\nb", "a\nb\n", "a\nb", ("value", "a\nb")),
-        (b"\xffx", "\\xffx\n", "\u{fffd}x", ("value_b64", "/3g=")),
+        (b"\xffx", "\u{fffd}x\n", "\u{fffd}x", ("value_b64", "/3g=")),
         (b"", "\n", "", ("value", "")),
     ] {
         let json = assert_text(&Data::Value(pair("foo", value)), table, raw);

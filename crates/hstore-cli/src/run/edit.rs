@@ -14,10 +14,9 @@ use hstore_client::{KeyValue, Read};
 use hstore_term::arguments::child_command;
 use serde::de::IgnoredAny;
 
-use super::signals::Signals;
 use super::{Context, ttl};
 use crate::failure::Failure;
-use crate::input::{confirm, read_bounded};
+use crate::input::read_bounded;
 use crate::render;
 use crate::report::Data;
 use crate::target::variable;
@@ -101,9 +100,7 @@ async fn edit(
         let problem = format!("the value is no longer valid JSON: {error}");
         if !context.interactive {
             render::note(context.view.format, &problem);
-        } else if !confirm_unless_interrupted(&format!("warning: {problem}. Store it anyway?"))
-            .await?
-        {
+        } else if !super::confirm(&format!("warning: {problem}. Store it anyway?")).await? {
             return Err(Failure::interrupted("canceled; nothing was stored"));
         }
     }
@@ -123,12 +120,6 @@ async fn edit(
 fn is_json_document(value: &[u8]) -> bool {
     matches!(value.trim_ascii_start(), [b'{' | b'[', ..])
         && serde_json::from_slice::<IgnoredAny>(value).is_ok()
-}
-
-async fn confirm_unless_interrupted(question: &str) -> Result<bool, Failure> {
-    Signals::ctrl_c()?
-        .interrupt("interrupted; nothing was stored", confirm(question))
-        .await
 }
 
 /// Reads the file, without the final newline that an editor adds to a value that had none.

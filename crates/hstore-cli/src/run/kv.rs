@@ -95,6 +95,10 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
         let question = async {
             let count = client.count(keys.clone(), Read::default()).await?.value;
             let keys = text::count(count, "key");
+            let keys = match context.view.text(&input.bytes(key)?) {
+                prefix if prefix.is_empty() => format!("all keys ({count})"),
+                prefix => format!("{keys} under {prefix}"),
+            };
             Ok((count > 0).then(|| format!("Delete {keys} in {cluster}?")))
         };
         let scope = if key.is_empty() {

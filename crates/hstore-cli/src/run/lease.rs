@@ -21,7 +21,11 @@ pub(super) async fn run(context: &Context, command: &Lease) -> Result<Data, Fail
             }
             keep_alive(context, *lease, ttl).await
         }
-        Lease::Revoke { lease } => Ok(Data::Written(context.client.revoke_lease(*lease).await?.0)),
+        Lease::Revoke { lease, yes } => {
+            let action = format!("Revoke the lease {lease:x} and delete its keys");
+            context.confirm(*yes, &action).await?;
+            Ok(Data::Written(context.client.revoke_lease(*lease).await?.0))
+        }
         Lease::Show { lease } => match context.client.lease(*lease, true).await? {
             Some(lease) => Ok(Data::Lease(lease)),
             None => Err(Failure::LeaseNotFound(*lease)),

@@ -83,6 +83,16 @@ pub(crate) struct Context {
     pub(crate) progress: bool,
 }
 
+const CANCELED: &str = "canceled; nothing was changed";
+
+/// Asks for yes or no. Ctrl-C cancels the command, which has changed nothing yet.
+async fn confirm(question: &str) -> Result<bool, Failure> {
+    let answer = crate::input::confirm(question);
+    signals::Signals::ctrl_c()?
+        .interrupt(CANCELED, answer)
+        .await
+}
+
 impl Context {
     /// Fails unless a destructive command may run. `question` is evaluated only if it is shown, and
     /// is `None` if there is nothing to destroy.
@@ -100,9 +110,7 @@ impl Context {
             Some(question) if consent == Consent::Missing => {
                 Err(Failure::Usage(missing_consent(&question)))
             }
-            Some(question) if !crate::input::confirm(&question).await? => {
-                Err(Failure::interrupted("canceled; nothing was changed"))
-            }
+            Some(question) if !confirm(&question).await? => Err(Failure::interrupted(CANCELED)),
             _ => Ok(()),
         }
     }

@@ -300,7 +300,6 @@ mod tests {
             "hstore-server start --no-such-flag",
             "hstore-server stop",
             "hstore-server stop --all n1",
-            "hstore-server list --password-file f",
             "hstore-server kill",
             "hstore-server logs",
             "hstore-server stop n1 --force",

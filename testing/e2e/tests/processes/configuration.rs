@@ -53,7 +53,9 @@ fn undo_command_of_a_prefix_delete_works_as_printed() {
     for prefix in ["it's $(a) ", "-\x1b\\", ""] {
         node.put(format!("{prefix}k"), "v");
         let before = node.scan(b"");
-        let note = node.cli(&["delete", "--prefix", "--", prefix]).stderr;
+        let note = node
+            .cli(&["delete", "--prefix", "--yes", "--", prefix])
+            .stderr;
         let undo = note
             .trim()
             .strip_prefix("note: to undo: hstore-cli")
@@ -354,11 +356,11 @@ fn escapes_in_a_pipe_are_announced() {
     let world = World::new();
     let node = world.start("n1", "");
     node.put("k", "a\x1b");
-    node.cli("get k").stderr_has("--output raw");
-    node.cli("get k --print-value-only")
-        .stderr_has("--output raw");
-    node.put("k", "a\nb");
-    assert_eq!(node.cli("get k").stderr, "");
+    for listing in ["scan k", "mget k"] {
+        node.cli(listing).stderr_has("--output raw");
+    }
+    node.put("k", "ab");
+    assert_eq!(node.cli("scan k").stderr, "");
 }
 
 #[test]

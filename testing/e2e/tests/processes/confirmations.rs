@@ -53,12 +53,13 @@ fn terminal_is_asked_even_if_the_output_is_redirected() {
         screen.await_exit() == 0
     };
     for (command, question) in [
-        ("delete app/ --prefix", "Delete 1 key"),
+        ("delete app/ --prefix", "Delete 1 key under app/"),
         ("revert app/ --prefix --to 2", "Apply this"),
         ("compact", "before rev 3"),
         ("compact 3 --erase", "before rev 3"),
         ("user delete bob", "Delete the user bob"),
         ("role delete reader", "Delete the role reader"),
+        ("lease revoke 1", "Revoke the lease 1"),
         ("auth disable", "Disable authentication"),
     ] {
         assert!(!answer(command, question, b"n\n"), "{command}");
@@ -66,6 +67,12 @@ fn terminal_is_asked_even_if_the_output_is_redirected() {
     assert_eq!(node.cli("get app/a").ok(), "new\n");
     assert_eq!(node.cli("get app/a --rev 2").ok(), "old\n");
     assert_contains(&node.cli("user list").ok(), "bob");
+
+    let line = format!("-h {} delete app/ --prefix", node.address());
+    let (mut screen, mut keyboard) = world.terminal(&line);
+    screen.await_output("[y/N]");
+    keyboard.write_all(b"\x03").unwrap();
+    screen.await_output("nothing was changed");
 
     assert!(answer("compact", "[y/N]", b"y\n"));
     node.cli("get app/a --rev 2").failed(1, "compacted");

@@ -15,7 +15,9 @@ fn name_of_the_file_selects_the_format() {
         fs::read_to_string(world.path(args.split(' ').next().unwrap())).unwrap()
     };
     assert_contains(&export("app.env"), "\nGREETING='=$(touch ran)'\n");
-    assert_contains(&export(".env"), "\nGREETING=");
+    for name in [".env", ".env.local"] {
+        assert_contains(&export(name), "\nGREETING=");
+    }
     assert_contains(&export("app.YML"), "\n\"GREETING\": ");
     assert!(!export("app.csv").contains("=$("));
     for json_lines in ["app.json", "app.txt", "app.env --format jsonl"] {
@@ -54,6 +56,8 @@ fn copy_of_a_held_lock_is_free() {
     node.cli("import app.jsonl --prefix copy/").ok();
     assert_eq!(node.cli("get copy/pool").ok(), "10\n");
     node.cli("lock copy/lock --no-wait -- true").ok();
+    node.cli("export app/ --dir out").ok();
+    assert!(!world.path("out/lock").exists());
 }
 
 #[test]
@@ -96,6 +100,7 @@ fn replaced_file_keeps_its_acl() {
     for (name, args) in [
         ("app.jsonl", "--file app.jsonl"),
         ("out/PASSWORD", "--dir out --mode 640"),
+        ("out/PASSWORD", "--dir out"),
     ] {
         let file = world.file(name, b"old");
         let set = setxattr(&file, ACL, &acl, XattrFlags::empty());

@@ -299,6 +299,8 @@ impl Exporter<'_> {
                 if pair.key.ends_with(b"/") {
                     // Its value tells whether it is only a folder, as in Consul.
                     changed.insert(pair.key);
+                } else if super::is_lock(&pair) && !self.args.follow.watch {
+                    // A permanent copy would block it.
                 } else if !tree::is_valid(name) {
                     let reason = if name.starts_with(b"/") {
                         "end the prefix with that slash"

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::tree::{self, Listings, Tree};
 use crate::input::read_bounded;
-use crate::ownership::{NOT_INHERITED, Owner, copy_access_attributes};
+use crate::ownership::{NOT_INHERITED, Owner, copy_access_attributes, has_acl};
 use crate::run::reconcile::{self, Position};
 use crate::text::escape;
 use crate::text::{from_base64, to_base64};
@@ -226,18 +226,25 @@ impl Mirror {
         let replaced = replaced.filter(std::fs::Metadata::is_file);
         let owner = replaced.as_ref().map_or(owner.or(self.operator), |_| owner);
         self.replaces_contents |= replaced.is_some() && !has_same_contents;
-        if is_default && replaced.as_ref().is_some_and(|it| it.mode() & 0o044 != 0) {
-            self.notes.insert(NOW_PRIVATE.to_owned());
-        }
         self.state
             .create(self.staged.len().to_string().as_bytes(), value, |file| {
-                if replaced.is_some()
-                    && let Ok(replaced) = self.root.open(name)
+                if replaced.is_some() {
+                    let path = self.state_path.with_file_name(OsStr::from_bytes(name));
+                    copy_access_attributes(file, &path, &directory)?;
+                }
+                // Copying an ACL also sets the mode.
+                let keeps_mode = is_default && replaced.is_some() && has_acl(file);
+                if is_default
+                    && !keeps_mode
+                    && replaced.as_ref().is_some_and(|it| it.mode() & 0o044 != 0)
                 {
-                    copy_access_attributes(file, &replaced, &directory)?;
+                    self.notes.insert(NOW_PRIVATE.to_owned());
                 }
                 if !owner.inherit(file, replaced.as_ref(), &directory)? {
                     self.notes.insert(NOT_INHERITED.to_owned());
+                }
+                if keeps_mode {
+                    return Ok(());
                 }
                 file.set_permissions(Permissions::from_mode(mode))
             })?;
@@ -394,8 +401,9 @@ impl Mirror {
     fn inspect(&self, name: &[u8]) -> Option<(Digest, bool)> {
         let file = self.root.open(name).ok()?;
         let found = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
-        let is_right =
-            found.mode() & 0o777 == self.access.mode && self.access.owner.matches(&found);
+        let has_mode =
+            found.mode() & 0o777 == self.access.mode || self.access.is_default && has_acl(&file);
+        let is_right = has_mode && self.access.owner.matches(&found);
         Some((digest(&read_bounded(file, "").ok()?), is_right))
     }
 }

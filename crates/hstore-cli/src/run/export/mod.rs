@@ -188,7 +188,10 @@ fn choose_format(file: Option<&Path>, given: Option<ExportFormat>) -> ExportForm
 }
 
 fn named_format(file: Option<&Path>) -> Option<ExportFormat> {
-    ExportFormat::from_str(&super::import::extension(file?), true).ok()
+    let by_extension = ExportFormat::from_str(&super::import::extension(file?), true).ok();
+    // As in `.env.local`.
+    let is_dotenv = file?.file_name()?.as_encoded_bytes().starts_with(b".env.");
+    by_extension.or(is_dotenv.then_some(ExportFormat::Env))
 }
 
 fn extension_note(file: Option<&Path>, format: Option<ExportFormat>) -> Option<String> {

@@ -30,7 +30,6 @@ use super::signals::Signals;
 use super::{Context, output, undo};
 use crate::args::PlanOptions;
 use crate::failure::Failure;
-use crate::input::confirm;
 use crate::render::{self, View};
 use crate::report::{Data, Difference, PlanReport, Skip};
 use crate::text;
@@ -104,7 +103,7 @@ impl Plan<'_> {
             return outcome(report, missed);
         }
         if asks
-            && !confirm(&format!(
+            && !super::confirm(&format!(
                 "Apply this ({}) to {cluster}?",
                 report.counts(false)
             ))
