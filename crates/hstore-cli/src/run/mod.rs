@@ -88,7 +88,7 @@ const CANCELED: &str = "canceled; nothing was changed";
 /// Asks for yes or no. Ctrl-C cancels the command, which has changed nothing yet.
 async fn confirm(question: &str) -> Result<bool, Failure> {
     let answer = crate::input::confirm(question);
-    signals::Signals::ctrl_c()?
+    signals::Signals::listen()?
         .interrupt(CANCELED, answer)
         .await
 }

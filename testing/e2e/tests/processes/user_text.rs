@@ -35,7 +35,8 @@ fn names_and_values_are_escaped_in_every_format() {
         }
     }
     assert!(is_safe(&world.server(&["status", HOSTILE]).stderr));
-    assert_eq!(node.cli("get return").ok(), "shown\\rforged\n");
+    let (mut screen, _keyboard) = world.terminal("get return");
+    screen.await_output("shown\\rforged");
     assert_eq!(
         node.cli("-o raw get k").ok(),
         HOSTILE,
