@@ -102,9 +102,10 @@ impl Upgrade<'_> {
         let revision = saved["revision"]
             .as_i64()
             .context("the snapshot has no revision")?;
+        // The restored keys are read with this client too, so both exports treat locks alike.
         let export = self
             .programs
-            .run(self.new, &format!("hstore-cli export --rev {revision}"))
+            .run(self.old, &format!("hstore-cli export --rev {revision}"))
             .await?;
         ensure!(!export.is_empty(), "the backup has no keys");
         Ok(Backups { revision, export })
