@@ -35,16 +35,15 @@ pub(super) async fn check(old: &Path, new: &Path) -> Result<()> {
     cluster.write_and_verify(held).await?;
 
     cluster.fleet.node(2).kill();
-    for server in [new, old] {
+    for server in [new, old, new] {
         for index in 0..2 {
             cluster.restart(index, server)?;
             cluster.write_and_verify(held).await?;
         }
     }
-    for index in 0..NODES {
-        cluster.restart(index, new)?;
-        cluster.write_and_verify(held).await?;
-    }
+    // With every member upgraded, the version becomes the highest that the previous release runs.
+    cluster.restart(2, new)?;
+    cluster.write_and_verify(ClusterVersion::PREVIOUS).await?;
     eventually(DEADLINE, || cluster.programs.run(new, FINISH)).await?;
     cluster.write_and_verify(ClusterVersion::SUPPORTED).await
 }
