@@ -77,6 +77,11 @@ pub fn is_server_variable(name: &str) -> bool {
     Flag::for_variable(name).is_some()
 }
 
+/// Returns whether a node that ignores this variable would lack etcd's protection or its data.
+pub fn is_essential_variable(name: &str) -> bool {
+    Flag::for_variable(name).is_some_and(|flag| flag.row.is_security || flag.name == "data-dir")
+}
+
 /// Returns whether `word` is the subcommand of one of etcd's proxies.
 pub fn is_proxy_command(word: &str) -> bool {
     matches!(word, "gateway" | "grpc-proxy")

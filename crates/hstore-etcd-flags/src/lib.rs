@@ -24,7 +24,7 @@ mod url;
 mod yaml;
 
 pub use error::Error;
-pub use input::{Invocation, Options, is_proxy_command, is_server_variable};
+pub use input::{Invocation, Options, is_essential_variable, is_proxy_command, is_server_variable};
 pub use table::help;
 pub use translate::{Setting, Start, Translation};
 

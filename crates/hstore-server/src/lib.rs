@@ -63,13 +63,14 @@ fn run() -> ExitCode {
     if launch.is_some_and(|it| !it.detach && !it.background && !it.shell) {
         let _reported_when_the_log_starts = sink::queue_streams(None);
     }
-    etcd_mode::warn_about_variables(&cli.command);
+    let checked = etcd_mode::check_variables(&cli.command);
     let json = cli.output.is_json();
     // A background process reports errors through its pipe, and its stderr is the log file.
     let print_errors = !launch.is_some_and(|it| it.background);
     // The result of a start is the node, whatever became of its banner.
     let needs_output = launch.is_none() && !matches!(cli.command, CliCommand::Local(_));
-    let result = execute(commands::run(cli)).and_then(|exit| match sink::stdout_error() {
+    let result = checked.and_then(|()| execute(commands::run(cli)));
+    let result = result.and_then(|exit| match sink::stdout_error() {
         Some(error) if needs_output && exit == Exit::Ok => {
             let lost = command_error!(FileUnusable, "cannot write to standard output: {error}");
             Err(lost.hint("the command itself has run, but its output is lost"))

@@ -140,12 +140,12 @@ fn create_certificates(
     Ok(())
 }
 
-/// Warns if `start` or `join` would silently drop the configuration in `ETCD_*` variables.
-pub(crate) fn warn_about_variables(command: &CliCommand) {
+/// Reports the `ETCD_*` variables that `start` or `join` would ignore, and fails for essential ones.
+pub(crate) fn check_variables(command: &CliCommand) -> Result<(), CommandError> {
     let launch = match command {
         CliCommand::Start(launch) => launch,
         CliCommand::Join(join) => &join.launch,
-        _ => return,
+        _ => return Ok(()),
     };
     let mut names: Vec<String> = std::env::vars_os()
         .filter(|(_, value)| !value.is_empty())
@@ -154,13 +154,23 @@ pub(crate) fn warn_about_variables(command: &CliCommand) {
         .collect();
     names.sort();
     // The process that spawned or restarted this one has already warned, or used the variables.
-    if !names.is_empty() && !launch.background && !launch.recorded {
-        output::eprint_line(format_args!(
-            "warning: ignoring {}; etcd's variables apply only when hstore-server is invoked as \
-             etcd, or with flags and no subcommand",
-            names.join(", ")
-        ));
+    if names.is_empty() || launch.background || launch.recorded {
+        return Ok(());
     }
+    let rule = "etcd's variables apply only when hstore-server is invoked as etcd, or with flags and \
+                no subcommand";
+    if let Some(name) = names
+        .iter()
+        .find(|it| hstore_etcd_flags::is_essential_variable(it))
+    {
+        let error = command_error!(InvalidConfig, "{name} would be ignored: {rule}");
+        return Err(error.hint(format!("omit the subcommand to use it, or unset {name}")));
+    }
+    output::eprint_line(format_args!(
+        "warning: ignoring {}; {rule}",
+        names.join(", ")
+    ));
+    Ok(())
 }
 
 fn native_flags(translation: &Translation) -> Result<Layer, CommandError> {

@@ -377,7 +377,11 @@ fn messages_name_the_etcd_option() {
     native.envs([("ETCD_CERT_FILE", "a"), ("ETCD_SERVICE_HOST", "b")]);
     world
         .run(&mut native)
-        .stderr_has("warning: ignoring ETCD_CERT_FILE;");
+        .failed(2, "ETCD_CERT_FILE would be ignored");
+    native.env_remove("ETCD_CERT_FILE").env("ETCD_NAME", "a");
+    world
+        .run(&mut native)
+        .stderr_has("warning: ignoring ETCD_NAME;");
 }
 
 #[test]
