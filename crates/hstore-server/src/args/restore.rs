@@ -97,6 +97,9 @@ pub(crate) struct PointArgs {
     /// ID of the cluster to read, if the backup holds several.
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub(crate) source_cluster: Option<ClusterId>,
+    /// Read a database of etcd that has no checksum, such as a copy of member/snap/db.
+    #[arg(long)]
+    pub(crate) skip_hash_check: bool,
 }
 
 impl PointArgs {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use hstore_backup::catalog::Catalog;
 use hstore_backup::format::Point;
-use hstore_backup::restore::{self, Archive, Plan, timestamp};
+use hstore_backup::restore::{self, Archive, Plan, RestorePoint, timestamp};
 use hstore_core::error::IoContext as _;
 use hstore_encryption::Identities;
 use hstore_runtime::dynamic_settings::BackupLocation;
@@ -203,7 +203,7 @@ async fn verify(archive: &Archive, output: Output) -> Result<Exit, CommandError>
 }
 
 /// Finds a point in an archive, and says what the choice of its cluster depends on.
-pub(super) fn plan_point<'a>(
+pub(super) async fn plan_point<'a>(
     archive: &'a Archive,
     point: &PointArgs,
 ) -> Result<Plan<'a>, CommandError> {
@@ -216,6 +216,17 @@ pub(super) fn plan_point<'a>(
         point.source_cluster,
         point.get(),
     )?;
+    let is_doubtful =
+        !archive.damaged_heads().is_empty() || !archive.divergence_warnings().await.is_empty();
+    if is_doubtful && point.get() == RestorePoint::Latest {
+        let error = command_error!(
+            Conflict,
+            "the end of the backup may not be the cluster's latest state"
+        );
+        return Err(
+            error.hint("choose a point that `backup list` shows, with --to-revision or --to-time")
+        );
+    }
     let mut catalogs = archive.catalogs().iter();
     let is_origin = |it: &&Catalog| archive.successor_of(it) == Some(plan.catalog().cluster());
     if let Some(origin) = catalogs

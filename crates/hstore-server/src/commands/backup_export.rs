@@ -102,13 +102,19 @@ async fn write(
 
 async fn read(args: &BackupExport, scratch: &Path) -> Result<KeysAt, CommandError> {
     let converted = restore_etcd::is_etcd(&args.source)
-        .then(|| restore_etcd::convert(&args.source, &scratch.join("etcd")))
+        .then(|| {
+            restore_etcd::convert(
+                &args.source,
+                &scratch.join("etcd"),
+                args.point.skip_hash_check,
+            )
+        })
         .transpose()?;
     let source = converted.as_ref().unwrap_or(&args.source);
     let identities = Identities::read(&args.keys.identity)?;
     if source.is_dir() || is_url(source) {
         let archive = open_archive(source).await?.with_identities(identities);
-        let plan = plan_point(&archive, &args.point)?;
+        let plan = plan_point(&archive, &args.point).await?;
         return Ok(KeysAt::replay(&archive, plan, scratch).await?);
     }
     let file = SnapshotFile::open(source, &identities)?;

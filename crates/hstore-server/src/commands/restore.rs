@@ -48,7 +48,7 @@ async fn create(restore: &Restore, output: Output) -> Result<Exit, CommandError>
     let is_etcd = restore_etcd::is_etcd(source);
     if !is_etcd && (source.is_dir() || is_url(source)) {
         let archive = open_archive(source).await?.with_identities(identities);
-        let plan = plan_point(&archive, &restore.point)?;
+        let plan = plan_point(&archive, &restore.point).await?;
         let fill =
             async |restorer: Restorer<'_>| Ok(restorer.restore_archive(&archive, plan).await?);
         return build(restore, password.as_ref(), output, fill).await;

@@ -19,7 +19,7 @@ use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store::{self, NewCluster, StoreError};
 use hstore_term::phrase::count;
 use hstore_term::progress::Progress;
-use hstore_term::{CommandError, Exit, output};
+use hstore_term::{CommandError, Exit, command_error, output};
 use serde_json::json;
 
 use super::restore::{fill_directory, print_revision, print_root_note};
@@ -30,7 +30,7 @@ pub(super) fn is_etcd(path: &Path) -> bool {
     is_etcd_file(&OsDisk::new(), path) || is_etcd_directory(path)
 }
 
-fn open(path: &Path) -> Result<EtcdSnapshot, CommandError> {
+fn open(path: &Path, skips_hash_check: bool) -> Result<EtcdSnapshot, CommandError> {
     let mut progress = progress_printer();
     let snapshot = if path.is_dir() {
         EtcdDirectory::open(path, None, &mut progress)
@@ -39,12 +39,25 @@ fn open(path: &Path) -> Result<EtcdSnapshot, CommandError> {
     } else {
         EtcdSnapshot::open(&OsDisk::new(), path, &mut progress)
     };
-    snapshot.map_err(file_error)
+    let snapshot = snapshot.map_err(file_error)?;
+    if snapshot.contents().sha256.is_none() && !path.is_dir() && !skips_hash_check {
+        let error = command_error!(
+            InvalidArgument,
+            "{} has no checksum, so it may be damaged or lack the latest writes",
+            path.display()
+        );
+        return Err(error.hint("pass etcd's whole data directory instead, or --skip-hash-check"));
+    }
+    Ok(snapshot)
 }
 
 /// Writes etcd's data as a snapshot file of hstore in `dir`, and returns the file.
-pub(super) fn convert(path: &Path, dir: &Path) -> Result<PathBuf, CommandError> {
-    let snapshot = open(path)?;
+pub(super) fn convert(
+    path: &Path,
+    dir: &Path,
+    skips_hash_check: bool,
+) -> Result<PathBuf, CommandError> {
+    let snapshot = open(path, skips_hash_check)?;
     let key = TokenKey(rand::random());
     let (machine, _about_users) = snapshot.machine(key).map_err(file_error)?;
     let last = LogId {
@@ -69,7 +82,7 @@ pub(super) async fn run(
     root_password: Option<&PasswordHash>,
     output: Output,
 ) -> Result<Exit, CommandError> {
-    let snapshot = open(path)?;
+    let snapshot = open(path, restore.point.skip_hash_check)?;
     let key = TokenKey(rand::random());
     let (machine, warnings) = snapshot.machine(key).map_err(file_error)?;
     let fill = async |restorer: Restorer<'_>| {

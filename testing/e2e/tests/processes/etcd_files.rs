@@ -144,7 +144,9 @@ fn assert_round_trip(release: &Release) {
         .ok();
     drop(etcd);
 
-    let copied = world.server("restore data-source/member/snap/db --data data-copy");
+    let restore = "restore data-source/member/snap/db --data data-copy";
+    world.server(restore).failed(2, "--skip-hash-check");
+    let copied = world.server(format!("{restore} --skip-hash-check"));
     copied
         .stderr_has("no checksum")
         .stderr_has("authentication is enabled");
