@@ -124,6 +124,14 @@ pub(crate) fn read_password(
     bcrypt_cost: Option<u32>,
 ) -> Result<PasswordHash, CommandError> {
     let password = &read_password_text(file)?;
+    if password.trim().len() != password.len() {
+        let error = command_error!(
+            InvalidConfig,
+            "the password in {} starts or ends with a space",
+            file.display()
+        );
+        return Err(error.hint("remove that space"));
+    }
     let is_one_line = !password.is_empty() && !password.contains('\n');
     let hash = is_one_line.then(|| hash_password(password, bcrypt_cost));
     hash.flatten().ok_or_else(|| {
