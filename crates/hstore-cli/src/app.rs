@@ -12,12 +12,15 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::render::{self, View};
 use crate::run::{self, Context};
+use crate::shell::Server;
 use crate::{denied, hosts, names, secret, target};
 
 /// Runs commands with a set of global options.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct App {
     pub(crate) global: Global,
+    /// Set in the shell of `hstore-server local`.
+    pub(crate) server: Option<Server>,
 }
 
 impl App {
@@ -125,7 +128,7 @@ impl App {
         let mut context = app.context(&app.apply_timeout(client), line, false);
         context.interactive &= !is_script;
         context.can_ask &= !is_script;
-        run_one(&context, command).await
+        Box::pin(run_one(&context, command)).await
     }
 
     /// Returns a copy with the options of a shell line applied on top.
@@ -139,6 +142,7 @@ impl App {
             (settings, &self.global.cluster, &self.global.context)
         };
         App {
+            server: None,
             global: Global {
                 host: settings.hosts,
                 user: settings.user,

@@ -71,7 +71,7 @@ impl AtomicFile {
                     }
                     (
                         new.file(),
-                        owner.inherit(new.file(), replaced.as_ref(), &directory)?,
+                        owner.inherit(new.file(), mode, replaced.as_ref(), &directory)?,
                     )
                 }
             };

@@ -158,7 +158,19 @@ async fn node_names(matches: &ArgMatches, manages_nodes: bool) -> BTreeSet<Strin
             return names;
         }
     }
-    let describe = async { App { global }.connect().await.ok()?.0.describe().await.ok() };
+    let describe = async {
+        App {
+            global,
+            server: None,
+        }
+        .connect()
+        .await
+        .ok()?
+        .0
+        .describe()
+        .await
+        .ok()
+    };
     if let Ok(Some(cluster)) = timeout(DESCRIBE_TIMEOUT, describe).await {
         names.extend(
             cluster

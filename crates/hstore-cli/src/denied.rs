@@ -65,7 +65,14 @@ pub(crate) fn needs(input: Input, command: &Command) -> Option<String> {
     match command {
         Command::Get(args) => one(READ, &args.key),
         Command::History(args) => range(READ, &args.key, args.prefix),
-        Command::Diff(args) => range(READ, &args.key, args.prefix),
+        Command::Diff(args) => {
+            let keys: Vec<_> = [&args.key]
+                .into_iter()
+                .chain(&args.other)
+                .cloned()
+                .collect();
+            each(READ, &keys, args.is_prefix())
+        }
         Command::Revert(args) => each(BOTH, &args.key, args.prefix),
         Command::Cp(args) => Some(
             range(READ, &args.from, args.prefix)? + ", " + &range(BOTH, &args.to, args.prefix)?,
@@ -79,7 +86,11 @@ pub(crate) fn needs(input: Input, command: &Command) -> Option<String> {
         Command::Mget { key } | Command::Exists { key } => each(READ, key, false),
         Command::Read(args) => range(READ, args.key.as_ref().unwrap_or(all), args.key.is_none()),
         Command::Scan(args) => range(READ, &args.prefix, true),
-        Command::Export(args) => range(READ, args.prefix.as_ref().unwrap_or(all), true),
+        Command::Export(args) => match args.prefixes().ok()? {
+            [] => range(READ, all, true),
+            prefixes => each(READ, prefixes, true),
+        },
+        Command::Exec(args) => each(READ, &args.prefix, true),
         Command::Watch(args) => range(READ, &args.key, args.prefix),
         Command::Keys { pattern } => {
             let pattern = input.bytes(pattern.as_ref().unwrap_or(all)).ok()?;

@@ -15,6 +15,7 @@ use crate::args::{Cli, Command, first_paragraph, missing_subcommand, print_help,
 use crate::failure::Failure;
 use crate::repl;
 use crate::run::signals;
+use crate::shell::Server;
 
 /// Parses and runs `arguments`, which starts with the program name.
 ///
@@ -32,7 +33,10 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
         }
         Err(error) => return usage_error(&error, &arguments).into(),
     };
-    let app = App { global: cli.global };
+    let app = App {
+        global: cli.global,
+        server: None,
+    };
     app.global.notes.iter().for_each(|note| app.note(note));
     match cli.command {
         Some(Command::Shell { keep_going }) => {
@@ -58,8 +62,11 @@ async fn main(arguments: Vec<OsString>) -> ExitCode {
 }
 
 /// Runs the shell against `hosts` with default options.
-pub(crate) async fn shell(hosts: Vec<String>) -> Exit {
-    let mut app = App::default();
+pub(crate) async fn shell(hosts: Vec<String>, server: Option<Server>) -> Exit {
+    let mut app = App {
+        server,
+        ..App::default()
+    };
     app.global.host = hosts;
     app.global.is_embedded = true;
     repl::run(&app, false).await

@@ -51,7 +51,7 @@ pub async fn main(arguments: Vec<OsString>) -> ExitCode {
 
 /// The interactive shell, for programs that embed it.
 pub mod shell {
-    use std::process::ExitCode;
+    use std::ffi::OsString;
 
     use futures::future::LocalBoxFuture;
 
@@ -62,12 +62,16 @@ pub mod shell {
     /// credentials of a local node with TLS.
     ///
     /// The shell owns the terminal while it runs. Ctrl-C interrupts the current command.
-    pub async fn run(hosts: Vec<String>) -> ExitCode {
-        start(hosts).await.into()
+    pub fn start(hosts: Vec<String>, server: Option<Server>) -> LocalBoxFuture<'static, Exit> {
+        Box::pin(crate::entry::shell(hosts, server))
     }
 
-    /// Like [`run`], but returns the exit code as an [`Exit`].
-    pub fn start(hosts: Vec<String>) -> LocalBoxFuture<'static, Exit> {
-        Box::pin(crate::entry::shell(hosts))
+    /// The program with which the shell runs `stop`, `kill` and `restart`.
+    #[derive(Clone, Debug)]
+    pub struct Server {
+        /// The path of `hstore-server`.
+        pub program: OsString,
+        /// The ID of the only cluster on which those commands act.
+        pub cluster: String,
     }
 }

@@ -101,10 +101,12 @@ impl Owner {
     }
 
     /// Like [`Owner::assign`]. What is not named comes from the `replaced` file, or else from the
-    /// `directory` that the file will be in. Returns whether that was permitted.
+    /// `directory` that the file will be in. Returns whether that was permitted. Fails if `mode`
+    /// would then open the file to another group.
     pub(crate) fn inherit(
         self,
         file: &File,
+        mode: u32,
         replaced: Option<&Metadata>,
         directory: &Metadata,
     ) -> io::Result<bool> {
@@ -130,6 +132,17 @@ impl Owner {
                 }
                 result => result?,
             }
+        }
+        let is_for_group = mode >> 3 & !mode & 0o006 != 0;
+        if is_for_group
+            && replaced.is_some()
+            && !(Owner { user: None, group }).matches(&file.metadata()?)
+        {
+            return Err(io::Error::new(
+                ErrorKind::PermissionDenied,
+                "the file cannot keep its group, so yours would gain access; run the export as root \
+                 or as a member of that group, or pass --owner :GROUP",
+            ));
         }
         Ok(is_permitted)
     }

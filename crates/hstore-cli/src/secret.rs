@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::input;
 
 const USER_ENV: &str = "HSTORE_USER";
-const PASSWORD_ENV: &str = "HSTORE_PASSWORD";
+pub(crate) const PASSWORD_ENV: &str = "HSTORE_PASSWORD";
 
 /// Returns the credentials from `--user NAME[:PASSWORD]` or the environment, or `None` if no user
 /// is set. Prompts for a missing password on a terminal.

@@ -139,7 +139,10 @@ impl Line {
 
     /// Returns whether `--` may introduce a command to run, and must keep its position.
     fn runs_command(&self) -> bool {
-        matches!(self.command(), "lock" | "register" | "export")
+        matches!(
+            self.command(),
+            "elect" | "exec" | "export" | "lock" | "register"
+        )
     }
 
     fn has(&self, name: &str) -> bool {
@@ -178,17 +181,6 @@ impl Line {
         }
     }
 
-    /// Appends the value to store, with a note if it may be a mistyped option.
-    fn push_value(&mut self, value: OsString) {
-        if is_flag(&value) {
-            let word = crate::words::excerpt(&value.to_string_lossy());
-            self.notes.push(format!(
-                "{word} is taken as the value, not as an option; to confirm, write KEY -- VALUE"
-            ));
-        }
-        self.operands.push(value);
-    }
-
     fn join_host_and_port(&mut self) -> Result<(), String> {
         let Some(port) = self.take(&["-p"]).pop() else {
             return Ok(());
@@ -224,9 +216,7 @@ impl Line {
             _ if values.is_empty() => {}
             _ if self.operands.is_empty() => return Err("-v VALUE requires -k KEY".into()),
             "append" | "cas" | "change" | "decr" | "incr" | "patch" | "set" | "update" => {
-                for value in values {
-                    self.push_value(value);
-                }
+                self.operands.extend(values);
             }
             _ => self
                 .notes
@@ -262,15 +252,6 @@ impl Line {
     }
 
     fn translate_set(&mut self) {
-        // A value such as `-Xmx2g`, unless it could be `-h` or `-o` with its value attached.
-        let is_value = |flag: &Flag| matches!(flag.name.as_bytes(), [b'-', first, _, ..] if !b"-how".contains(first));
-        if self.operands.len() == 1
-            && !self.has("--file")
-            && let Some(index) = self.flags.iter().position(is_value)
-        {
-            let value = self.flags.remove(index).into_word();
-            self.push_value(value);
-        }
         if let [_, _, option, time] = &self.operands[..] {
             let unit = match &*option.as_bytes().to_ascii_lowercase() {
                 b"ex" => "s",
@@ -368,6 +349,7 @@ mod tests {
             ("write -va=b -kc=d", "set c=d a=b"),
             ("set k v -p7", "-h 127.0.0.1:7 set k v"),
             ("SET k -5", "set k -5"),
+            ("write -k -k -v --json", "set -- -k --json"),
             ("INCRBY n -5", "incr n -5"),
             ("DECR n --min -5", "decr n 1 --min=-5"),
             ("incr -k n -v 5", "incr n 5"),
@@ -407,17 +389,13 @@ mod tests {
     }
 
     #[test]
-    fn unused_and_flag_like_values_are_noted() {
-        for (foreign, native) in [
-            ("delete -k a -v b", "delete a"),
-            ("write -k -k -v --json", "set -- -k --json"),
-            ("set k -verbose", "set k -- -verbose"),
-            ("set k -ttl=5s --json", "set --json k -- -ttl=5s"),
-        ] {
-            let mut cli = parse(foreign).unwrap();
-            assert_eq!(std::mem::take(&mut cli.global.notes).len(), 1, "{foreign}");
-            assert_eq!(format!("{cli:?}"), format!("{:?}", parse(native).unwrap()));
-        }
+    fn unused_value_is_noted() {
+        let mut cli = parse("delete -k a -v b").unwrap();
+        assert_eq!(std::mem::take(&mut cli.global.notes).len(), 1);
+        assert_eq!(
+            format!("{cli:?}"),
+            format!("{:?}", parse("delete a").unwrap())
+        );
     }
 
     #[test]
@@ -430,6 +408,7 @@ mod tests {
             ("set k v NX", "--if-absent"),
             ("set k two words", "quote"),
             ("set k -pretty", "port number"),
+            ("set k -ttl=5s", "after --"),
             ("put k", "standard input"),
             ("get a b", "`mget"),
             ("get a --from-key", "--prefix"),

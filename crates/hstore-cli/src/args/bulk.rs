@@ -33,11 +33,20 @@ pub(crate) struct Import {
     /// Put this before every key, such as app/
     #[arg(long)]
     pub(crate) prefix: Option<OsString>,
+    /// Remove this from the start of every key, before --prefix is added
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) strip_prefix: Option<OsString>,
+    /// Leave out the keys that had a lease or a TTL
+    #[arg(long)]
+    pub(crate) skip_leased: bool,
+    /// Import the input despite a loss or a doubt that the error has named
+    #[arg(long, value_enum, value_name = "RISK", value_delimiter = ',')]
+    pub(crate) accept: Vec<Risk>,
     /// Check the input and show its first pairs (all with `--output raw`), or the changes of --sync
     /// or --if-absent
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Text encoding, such as windows-1251 or shift_jis [default: detected]
+    /// Text encoding, such as windows-1251 or shift_jis [default: UTF-8, or the byte order mark]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
     /// CSV column or JSON field that holds the key [default: key]
@@ -90,6 +99,39 @@ impl Import {
             diff: self.diff,
             yes: self.yes,
         }
+    }
+}
+
+/// The reasons for which `import` refuses an input that it could read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Risk {
+    /// A line that programs read differently
+    Ambiguous,
+    /// With --sync, keys that would have the prefix twice
+    DoublePrefix,
+    /// Records of etcd without values, which are stored empty
+    EmptyValues,
+    /// Fields or columns besides the key and the value, which are left out
+    ExtraFields,
+    /// Keys that had a lease or a TTL, and become permanent
+    NoExpiry,
+    /// A response that was cut off by a limit
+    Partial,
+    /// With --sync, a pipe whose format does not mark its end
+    Pipe,
+    /// A key with several values, of which the last wins
+    RepeatedKeys,
+    /// Cells that a spreadsheet has rounded or evaluated
+    Spreadsheet,
+    /// YAML tags, which are left out
+    Tags,
+}
+
+impl Risk {
+    /// Returns the option that accepts this.
+    pub(crate) fn option(self) -> String {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        format!("--accept {}", value.get_name())
     }
 }
 
@@ -150,20 +192,26 @@ fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("destination").args(["file", "dir"]))]
 pub(crate) struct Export {
-    /// Key prefix [default: all keys]
-    pub(crate) prefix: Option<OsString>,
+    /// Key prefix, or several for --template [default: all keys]
+    pub(crate) prefix: Vec<OsString>,
     /// Write to this file instead of standard output
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
     /// Format of the pairs [default: that of a .env, .csv or .yaml file, or else jsonl]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<ExportFormat>,
+    /// Render this Jinja template, which reads keys with get(KEY) and scan(PREFIX)
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["format", "dir"])]
+    pub(crate) template: Option<PathBuf>,
     /// Remove the prefix from the keys; `import --prefix` restores it
     #[arg(long, requires = "prefix")]
     pub(crate) strip_prefix: bool,
     /// Leave out the keys that have a lease, such as service registrations
     #[arg(long)]
     pub(crate) skip_leased: bool,
+    /// Write such keys without their TTLs, which only JSON can hold
+    #[arg(long, conflicts_with = "skip_leased")]
+    pub(crate) no_ttl: bool,
     #[command(flatten)]
     pub(crate) consistency: Consistency,
     /// Write each key as a file in this directory, and remove the files of deleted keys
@@ -175,11 +223,44 @@ pub(crate) struct Export {
     /// Owner of the files [default: that of the file which is replaced]
     #[arg(long, value_name = "USER[:GROUP]", requires = "destination")]
     pub(crate) owner: Option<Owner>,
+    /// Replace the files only if this shell command accepts the copy at "$HSTORE_STAGED"
+    #[arg(long, value_name = "COMMAND", requires = "destination", value_parser = check_script)]
+    pub(crate) check: Option<String>,
+    /// Time after which the check is killed, and has failed
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s", requires = "check")]
+    pub(crate) check_timeout: Duration,
+    /// Replace --file even if there are no keys
+    #[arg(long, requires = "destination")]
+    pub(crate) allow_empty: bool,
     /// Replace the files even if they came from an unrelated cluster
-    #[arg(long, requires = "destination", conflicts_with_all = ["watch", "reload_timeout", "command"])]
+    #[arg(long, requires = "destination", conflicts_with_all = ["watch", "jitter", "reload_timeout", "command"])]
     pub(crate) accept_cluster: bool,
     #[command(flatten)]
     pub(crate) follow: ExportWatch,
+}
+
+impl Export {
+    /// Without `--watch`, a single word after `--` is a prefix, which may start with a hyphen.
+    pub(crate) fn prefixes(&self) -> Result<&[OsString], &'static str> {
+        match (&self.prefix[..], &self.follow.command[..]) {
+            (prefixes, command) if self.follow.watch || command.is_empty() => Ok(prefixes),
+            ([], prefix @ [_]) => Ok(prefix),
+            _ => Err("a command after -- needs --watch"),
+        }
+    }
+}
+
+/// The variable with the path of the copy that `export --check` tests.
+pub(crate) const STAGED_VARIABLE: &str = "HSTORE_STAGED";
+
+/// A command such as `nginx -t` would test the live file, and accept anything.
+fn check_script(text: &str) -> Result<String, &'static str> {
+    text.contains(STAGED_VARIABLE)
+        .then(|| text.to_owned())
+        .ok_or(
+            "the command must test the new copy; name that in single quotes, as in \
+         'nginx -t -c \"$HSTORE_STAGED\"'",
+        )
 }
 
 /// Arguments for `export --watch`.
@@ -188,11 +269,14 @@ pub(crate) struct ExportWatch {
     /// Keep the file or directory current until Ctrl-C
     #[arg(long, requires = "destination", conflicts_with_all = NOT_WITH_WATCH)]
     pub(crate) watch: bool,
+    /// Delay each update by a random time up to this, so that hosts do not reload together
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "watch", conflicts_with_all = NOT_WITH_WATCH)]
+    pub(crate) jitter: Option<Duration>,
     /// End COMMAND after this time, and repeat it [default: no limit]
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "command", conflicts_with_all = NOT_WITH_WATCH)]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires_all = ["watch", "command"], conflicts_with_all = NOT_WITH_WATCH)]
     pub(crate) reload_timeout: Option<Duration>,
     /// Command to run at the start of --watch and after each burst of changes, until it succeeds
-    #[arg(value_name = "COMMAND", requires = "watch", conflicts_with_all = NOT_WITH_WATCH)]
+    #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
 
@@ -216,7 +300,7 @@ pub(crate) enum ExportFormat {
     Yaml,
     /// A table; key_b64 and value_b64 hold binary data and text that resembles a formula
     Csv,
-    /// NAME='value' lines; every key must be a variable's name, and every value text
+    /// NAME='value' lines; db/host becomes DB_HOST, and every value must be text
     #[value(alias = "dotenv")]
     Env,
 }

@@ -4,29 +4,26 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// Each heading with its commands.
+/// Each heading with its commands. A second name for the same job is left out.
 const GROUPS: [(&str, &str); 9] = [
-    ("Read keys", "get mget read scan keys ls exists watch"),
+    ("Read keys", "get mget scan keys ls exists watch"),
     (
         "Write keys",
-        "set update edit delete cp mv cas txn incr decr append patch change function",
+        "set update edit delete cp mv cas txn incr append patch change function",
     ),
     ("Review and undo", "history diff revert"),
     (
         "Locks and expiring keys",
         "lock elect register ttl expire lease",
     ),
-    ("Copy data", "import export snapshot"),
-    (
-        "Inspect the cluster",
-        "status nodes list doctor top hash bench",
-    ),
+    ("Copy and deliver data", "import export exec snapshot"),
+    ("Inspect the cluster", "status nodes doctor top hash bench"),
     (
         "Manage the cluster",
         "member leader config alarm compact scrub",
     ),
     ("Control access", "auth user role"),
-    ("Other commands", "shell context completion man clear exit"),
+    ("Other commands", "shell context completion man"),
 ];
 
 pub(super) fn with_groups(grammar: Command) -> Command {
@@ -41,11 +38,7 @@ pub(super) fn with_groups(grammar: Command) -> Command {
         {
             let name = command.get_name();
             let about = command.get_about().unwrap_or_default();
-            let aliases = match command.get_visible_aliases().collect::<Vec<_>>().join(", ") {
-                aliases if aliases.is_empty() => aliases,
-                aliases => format!(" [aliases: {aliases}]"),
-            };
-            let _infallible = writeln!(text, "  {literal}{name:<12}{literal:#}{about}{aliases}");
+            let _infallible = writeln!(text, "  {literal}{name:<12}{literal:#}{about}");
         }
     }
     let template = format!("{text}\n{header}Options:{header:#}\n{{options}}{{after-help}}");
@@ -53,12 +46,14 @@ pub(super) fn with_groups(grammar: Command) -> Command {
 }
 
 #[test]
-fn help_lists_every_command_once() {
+fn help_lists_every_job_once() {
     for mut grammar in [super::Cli::grammar(), super::ShellLine::grammar()] {
         let names = super::subcommand_names(&grammar);
         let help = grammar.render_help().to_string();
         for name in names {
-            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+            let is_listed = !["read", "list", "decr", "clear", "exit"].contains(&&*name);
+            let count = help.matches(&format!("\n  {name} ")).count();
+            assert_eq!(count, usize::from(is_listed), "{name}");
         }
     }
 }

@@ -18,7 +18,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("pttl|expiretime", "use `ttl KEY`"),
     ("persist", "set the key again without --ttl"),
     (
-        "mset|msetnx|multi|exec|discard|getdel",
+        "mset|msetnx|multi|discard|getdel",
         "use `txn`, as in txn 'then set a 1' 'then set b 2'",
     ),
     ("flushall|flushdb", "use `delete '' --prefix`"),
@@ -86,7 +86,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("--hex", "use --base64"),
     (
         "--from-key",
-        "select keys with --prefix, or all keys with `read`",
+        "select keys with --prefix, or all keys with `scan ''`",
     ),
     ("--count-only", "count the lines of `keys PATTERN`"),
     (
@@ -116,6 +116,12 @@ pub(super) fn find(command: &str, flags: &[&str], operands: &[OsString]) -> Opti
         if let Some(advice) = look_up(OPTIONS, flag) {
             return Some(format!("there is no option `{flag}` here; {advice}"));
         }
+    }
+    let is_dashed = |flag: &&str| flag.len() > 2 && !flag.starts_with("--");
+    if matches!(command, "set" | "update") && operands.len() == 1 && flags.iter().any(is_dashed) {
+        return Some(format!(
+            "a value that starts with a hyphen goes after --, as in `{command} KEY -- -VALUE`"
+        ));
     }
     // An unknown option may explain the number of operands, and clap names it.
     let is_known = |flag: &&str| {

@@ -216,15 +216,24 @@ pub(crate) struct History {
 pub(crate) struct Diff {
     /// Key to compare
     pub(crate) key: OsString,
+    /// Key to compare it with; two names that end with / are prefixes [default: KEY]
+    pub(crate) other: Option<OsString>,
     /// Compare all keys that start with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Revision of the old state, or its time, such as '10m ago'
-    #[arg(long, value_name = "REVISION|TIME")]
-    pub(crate) from: Past,
+    /// Revision of the old state, or its time, such as '10m ago' [default with OTHER: that of --to]
+    #[arg(long, value_name = "REVISION|TIME", required_unless_present = "other")]
+    pub(crate) from: Option<Past>,
     /// Revision or time of the new state [default: the current one]
     #[arg(long, value_name = "REVISION|TIME")]
     pub(crate) to: Option<Past>,
+}
+
+impl Diff {
+    pub(crate) fn is_prefix(&self) -> bool {
+        let is_folder = |name: &OsString| name.as_encoded_bytes().ends_with(b"/");
+        self.prefix || is_folder(&self.key) && self.other.as_ref().is_some_and(is_folder)
+    }
 }
 
 /// Arguments for `revert`.

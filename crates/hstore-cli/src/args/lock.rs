@@ -72,4 +72,8 @@ pub(crate) struct Elect {
     /// Lease TTL, such as 10s or 1m; leadership is lost if the lease expires
     #[arg(long, value_name = "TIME", value_parser = parse_ttl, default_value = "10s")]
     pub(crate) ttl: Duration,
+    /// Command to run while leading, as for `lock`; it receives HSTORE_ELECT_KEY and
+    /// HSTORE_ELECT_REVISION [default: lead until Ctrl-C]
+    #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["observe", "count"])]
+    pub(crate) command: Vec<OsString>,
 }

@@ -8,6 +8,7 @@ mod auth;
 mod bulk;
 mod change;
 mod context;
+mod exec;
 mod groups;
 mod hints;
 mod kv;
@@ -31,10 +32,14 @@ pub(crate) use admin::{
     Alarm, Compact, Config, Doctor, Hash, Leader, Member, Snapshot, SnapshotFormat, Top,
 };
 pub(crate) use auth::{AccessArg, Auth, RangeArgs, Role, User};
-pub(crate) use bulk::{Bench, Export, ExportFormat, ExportWatch, Import, ImportFormat, IniDialect};
+pub(crate) use bulk::{
+    Bench, Export, ExportFormat, ExportWatch, Import, ImportFormat, IniDialect, Risk,
+    STAGED_VARIABLE,
+};
 use change::AFTER_CHANGE_HELP;
 pub(crate) use change::{Append, Bounds, Change, Count, Functions, Patch, QueryKind, QueryOptions};
 pub(crate) use context::Contexts;
+pub(crate) use exec::Exec;
 pub(crate) use kv::{
     Cas, ChangeKind, Consistency, Delete, Diff, Get, History, Lease, ListOptions, PlanOptions,
     ReadAll, Revert, Scan, Set, Transfer, Update, Watch,
@@ -299,7 +304,7 @@ pub(crate) enum Command {
     },
     /// Set a key only if its revision or value matches (compare-and-swap)
     Cas(Cas),
-    /// Add to a counter atomically
+    /// Add to a counter atomically, or subtract from it
     Incr(Count),
     /// Subtract from a counter atomically
     Decr(Count),
@@ -315,7 +320,7 @@ pub(crate) enum Command {
     Function(Functions),
     /// Print the history of a key or prefix, newest first
     History(History),
-    /// Show how a key or prefix differs between two revisions
+    /// Compare a key or prefix with its past, or with another one
     Diff(Diff),
     /// Return a key or prefix to an earlier revision or time
     Revert(Revert),
@@ -323,6 +328,9 @@ pub(crate) enum Command {
     Edit {
         /// Key to edit or create
         key: OsString,
+        /// Store the value even if it is no longer valid JSON
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Manage leases, which delete their keys when they expire
     #[command(subcommand)]
@@ -344,7 +352,9 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Keep a key in the store while a command runs
     Register(Register),
-    /// Campaign in an election and lead until Ctrl-C, or observe its leader
+    /// Run a command with keys as its environment variables
+    Exec(Exec),
+    /// Lead an election while a command runs or until Ctrl-C, or observe its leader
     Elect(Elect),
     /// List the cluster's nodes and their health
     Nodes,
@@ -377,7 +387,7 @@ pub(crate) enum Command {
     Status,
     /// Import key-value pairs from JSON, YAML, TOML, INI, CSV, .env and other files
     Import(Import),
-    /// Export key-value pairs as JSON, YAML, CSV, .env or files, without leases or history
+    /// Export key-value pairs as JSON, YAML, CSV, .env or files, or through a template
     Export(Export),
     /// Save or inspect a snapshot of the cluster
     #[command(subcommand)]

@@ -6,7 +6,7 @@
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
 
-const SAMPLES: [&str; 7] = [
+const SAMPLES: [&str; 8] = [
     "1",
     "3",
     "640",
@@ -14,6 +14,7 @@ const SAMPLES: [&str; 7] = [
     "utf-8",
     "127.0.0.1",
     "2030-01-01T00:00:00Z",
+    "cat $HSTORE_STAGED",
 ];
 
 /// Returns the number of command lines that were checked.

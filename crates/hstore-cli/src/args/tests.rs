@@ -37,7 +37,7 @@ fn usage_lists_arguments_in_input_order() {
         "set [OPTIONS] <KEY> <VALUE|-|--file FILE>",
         "update [OPTIONS] <KEY> <VALUE|-|--file FILE>",
         "cas [OPTIONS] <KEY> <--if-rev REVISION|--if-value VALUE> <NEW|-|--file FILE>",
-        "elect [OPTIONS] <NAME> <VALUE|--observe>",
+        "elect [OPTIONS] <NAME> <VALUE|--observe> [-- <COMMAND>...]",
         "role grant [OPTIONS] <NAME> <ACCESS> <KEY|--all>",
         "role revoke [OPTIONS] <NAME> <KEY|--all>",
     ] {

@@ -12,14 +12,14 @@ use super::{Cli, ShellLine, aliases};
 /// Usage lines for commands with a required argument group, which clap would list first regardless
 /// of its position, and for those that run a command.
 const USAGES: [&str; 10] = [
-    "export [OPTIONS] [PREFIX] [-- <COMMAND>...]",
+    "export [OPTIONS] [PREFIX]... [-- <COMMAND>...]",
     "watch [OPTIONS] <KEY> [-- <COMMAND>...]",
     "set [OPTIONS] <KEY> <VALUE|-|--file FILE>",
     "update [OPTIONS] <KEY> <VALUE|-|--file FILE>",
     "cas [OPTIONS] <KEY> <--if-rev REVISION|--if-value VALUE> <NEW|-|--file FILE>",
     "append [OPTIONS] <KEY> <VALUE|-|--file FILE>",
     "patch [OPTIONS] <KEY> <PATCH|-|--file FILE>",
-    "elect [OPTIONS] <NAME> <VALUE|--observe>",
+    "elect [OPTIONS] <NAME> <VALUE|--observe> [-- <COMMAND>...]",
     "role grant [OPTIONS] <NAME> <ACCESS> <KEY|--all>",
     "role revoke [OPTIONS] <NAME> <KEY|--all>",
 ];
@@ -102,16 +102,6 @@ fn parse<T: FromArgMatches>(
         {
             let message =
                 "`watch` takes one key; use --prefix for a range, or put -- before a command";
-            return Err(clap::Error::raw(ErrorKind::TooManyValues, message));
-        }
-        let command = matches
-            .subcommand_matches("export")
-            .and_then(|it| it.get_raw("command"));
-        let is_watching = matches
-            .subcommand_matches("export")
-            .is_some_and(|it| it.get_flag("watch"));
-        if is_watching && command.map_or(0, |it| it.len()) != after_separator {
-            let message = "write one prefix, which may be '', then -- and the command";
             return Err(clap::Error::raw(ErrorKind::TooManyValues, message));
         }
         T::from_arg_matches(&matches).map_err(|error| error.format(grammar))

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hstore_term::escape;
 use serde_json::json;
 use similar::TextDiff;
@@ -55,8 +56,11 @@ pub(crate) fn diff(
     if old == new {
         return Ok(());
     }
-    let label = |value: Option<_>, state| match value {
-        Some(_) => format!("{}\t{state}", view.text(&difference.key)),
+    // The keys differ in a comparison of two prefixes.
+    let old_key = difference.old.as_ref().map(|pair| &pair.key);
+    let new_key = new.map(|_| &difference.key);
+    let label = |key: Option<&Bytes>, state| match key {
+        Some(key) => format!("{}\t{state}", view.text(key)),
         None => "/dev/null".to_owned(),
     };
     let hunks = match [old, new].map(|value| str::from_utf8(value.unwrap_or_default())) {
@@ -72,7 +76,11 @@ pub(crate) fn diff(
         }
         _ => "Binary values differ\n".to_owned(),
     };
-    let text = format!("--- {}\n+++ {}\n{hunks}", label(old, from), label(new, to));
+    let text = format!(
+        "--- {}\n+++ {}\n{hunks}",
+        label(old_key, from),
+        label(new_key, to)
+    );
     let out = &mut Escaping::new(out, view);
     match view.format {
         Format::Json => {

@@ -238,7 +238,7 @@ mod tests {
             ("lease grant", Some("TTL")),
             ("lease revoke 7", None),
             ("lock", Some("NAME [COMMAND]")),
-            ("elect", Some("NAME [VALUE]")),
+            ("elect", Some("NAME [VALUE] [COMMAND]")),
             ("nodes", None),
             ("nonsense", None),
         ] {

@@ -63,6 +63,7 @@ fn takes_value(command: &Command) -> bool {
         | Command::Change(_)
         | Command::Decr(_)
         | Command::Elect(_)
+        | Command::Exec(_)
         | Command::Incr(_)
         | Command::Lock(_)
         | Command::Patch(_)

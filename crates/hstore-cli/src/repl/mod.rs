@@ -9,9 +9,11 @@ mod helper;
 mod history;
 mod keys;
 mod monitor;
+mod nodes;
 mod notices;
 mod script;
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -36,6 +38,7 @@ use crate::args::{Command, Global, ShellLine, missing_subcommand, print_help, us
 use crate::failure::Failure;
 use crate::input::PROMPTS;
 use crate::run::signals;
+use crate::shell::Server;
 use crate::words;
 
 /// Delay before a slow command triggers a note about the cluster's health.
@@ -52,12 +55,14 @@ pub(crate) async fn run(app: &App, keep_going: bool) -> Exit {
 }
 
 /// The action that a shell line requests.
-enum ParsedLine {
+enum ParsedLine<'a> {
     /// A blank line or a comment.
     Empty,
     /// Help text, which clap returns as an error.
     Help(clap::Error),
     Clear,
+    /// A command of the server, with its arguments.
+    Node(&'a Server, Vec<OsString>),
     /// `exit` or `quit`.
     Exit,
     /// A command with the global options given on its line.
@@ -65,10 +70,12 @@ enum ParsedLine {
 }
 
 /// Tokenizes and parses a line.
-fn parse(line: &str) -> Result<ParsedLine, Failure> {
+fn parse<'a>(line: &str, server: Option<&'a Server>) -> Result<ParsedLine<'a>, Failure> {
     let words = words::split(line).map_err(|error| Failure::Usage(error.to_string()))?;
     if words.is_empty() {
         return Ok(ParsedLine::Empty);
+    } else if let Some((server, words)) = server.zip(nodes::parse(&words)) {
+        return Ok(ParsedLine::Node(server, words));
     }
     match ShellLine::parse_args(&words) {
         Ok(ShellLine {
@@ -130,11 +137,22 @@ async fn interactive(app: &App, client: Client) -> Exit {
     loop {
         let discard = std::mem::take(&mut was_interrupted);
         match editor.read_command(cluster.prompt(), discard).await {
-            Ok(line) => match parse(&line) {
+            Ok(line) => match parse(&line, app.server.as_ref()) {
                 Ok(ParsedLine::Empty) => {}
                 Ok(ParsedLine::Clear) => hstore_term::output::print_raw(b"\x1b[H\x1b[2J"),
                 Ok(ParsedLine::Exit) => return Exit::Ok,
-                Ok(ParsedLine::Help(help)) => print_help(&help),
+                Ok(ParsedLine::Help(help)) => {
+                    print_help(&help);
+                    if app.server.is_some() && line.trim().eq_ignore_ascii_case("help") {
+                        hstore_term::output::print_raw(nodes::HELP.as_bytes());
+                    }
+                }
+                Ok(ParsedLine::Node(server, words)) => {
+                    match nodes::run(server, &words, false).await {
+                        Ok(()) | Err(Failure::ChildFailed { .. }) => {}
+                        Err(failure) => _ = app.report(&failure),
+                    }
+                }
                 Ok(ParsedLine::Command(command)) => {
                     let (global, command) = *command;
                     let line_app = app.with_overrides(&global);
@@ -197,6 +215,7 @@ fn spawn_slow_notice(command: &Command, cluster: ClusterMonitor) -> JoinHandle<(
             | Command::Top(_)
             | Command::Lock(_)
             | Command::Register(_)
+            | Command::Exec(_)
             | Command::Revert(_)
             | Command::Diff(_)
             | Command::Edit { .. }
@@ -240,6 +259,7 @@ mod tests {
 
     #[test]
     fn parses_commands_comments_help_and_exit() {
+        let parse = |line| parse(line, None);
         assert!(matches!(parse("  # x"), Ok(ParsedLine::Empty)));
         assert!(matches!(parse("exit"), Ok(ParsedLine::Exit)));
         assert!(matches!(parse("QUIT"), Ok(ParsedLine::Exit)));

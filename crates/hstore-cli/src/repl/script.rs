@@ -11,12 +11,12 @@ use hstore_client::Client;
 use hstore_term::Exit;
 
 use super::commands::Commands;
-use super::{ParsedLine, parse};
+use super::{ParsedLine, nodes, parse};
 use crate::app::App;
 use crate::args::print_help;
 use crate::failure::Failure;
 use crate::input::INPUT_BYTES_MAX;
-use crate::lines::{self, Lines};
+use crate::lines::Lines;
 
 pub(super) async fn run(app: &App, client: Client, keep_going: bool) -> Exit {
     let mut reader = Reader {
@@ -56,8 +56,9 @@ pub(super) async fn run(app: &App, client: Client, keep_going: bool) -> Exit {
 
 /// Runs one command and returns whether the script should continue.
 async fn run_command(app: &App, client: &Client, number: u64, text: &str) -> Result<bool, Failure> {
-    match parse(text)? {
+    match parse(text, app.server.as_ref())? {
         ParsedLine::Empty | ParsedLine::Clear => {}
+        ParsedLine::Node(server, words) => nodes::run(server, &words, true).await?,
         ParsedLine::Exit => return Ok(false),
         ParsedLine::Help(help) => print_help(&help),
         ParsedLine::Command(line) => {
@@ -121,10 +122,9 @@ impl Reader {
             self.is_finished = true;
             return Ok(true);
         };
-        let line = lines::to_text(&line)?;
         // Parsing a long JSON value again after each of its indented lines takes quadratic time.
         let is_inner = !self.commands.pending().is_empty() && line.starts_with([' ', '\t']);
-        self.commands.push(line);
+        self.commands.push(&line);
         Ok(!is_inner)
     }
 }

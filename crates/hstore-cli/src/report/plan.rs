@@ -1,5 +1,7 @@
 //! The differences between two states, and the summary of a plan that removes them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use hstore_client::KeyValue;
 use serde_json::{Value, json};
@@ -12,6 +14,8 @@ pub(crate) struct Difference {
     /// The other key of a move. Both are written in one transaction, or both are skipped.
     pub(crate) partner: Option<Box<Difference>>,
     pub(crate) skip: Option<Skip>,
+    /// The TTL with which the key is created.
+    pub(crate) ttl: Option<Duration>,
 }
 
 /// The reason that a plan leaves a key as it is. The dashboard's undo has the same ones.
@@ -51,6 +55,7 @@ impl Difference {
             new,
             partner: None,
             skip: None,
+            ttl: None,
         }
     }
 

@@ -92,6 +92,16 @@ fn before_star(keys: &KeyRange) -> Option<&[u8]> {
 pub(super) async fn user(context: &Context, command: &User) -> Result<Data, Failure> {
     let client = &context.client;
     match command {
+        // etcdctl's syntax would put the password into the list of users.
+        User::Add {
+            name,
+            no_password: false,
+        } if name.contains(':') => {
+            return Err(Failure::usage(
+                "a name with a colon cannot log in with a password; give only the name, and the \
+                 password at the prompt or on standard input",
+            ));
+        }
         User::Add { name, no_password } => {
             let password = if *no_password {
                 None
@@ -227,6 +237,10 @@ pub(super) async fn new_password(context: &Context, name: &str) -> Result<String
         let password = line.trim_end_matches('\r');
         if password.is_empty() {
             return Err(Failure::usage("no password on standard input"));
+        } else if password != password.trim() {
+            return Err(Failure::usage(
+                "the password starts or ends with a space; remove that, or enter it at the prompt",
+            ));
         }
         Ok(password.to_owned())
     })

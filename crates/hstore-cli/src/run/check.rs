@@ -1,4 +1,4 @@
-//! `register --check`: a shell command that is repeated to tell whether a service is healthy.
+//! `--check`: a shell command that tells whether a service is healthy, or a staged file is valid.
 
 use std::ffi::OsStr;
 use std::io;
@@ -80,21 +80,28 @@ impl Check<'_> {
     }
 
     async fn run(&self) -> Result<(), String> {
-        let mut command = Command::from(child_command("/bin/sh"));
-        command
-            .arg("-c")
-            .arg(self.script)
-            .env(self.env.0, self.env.1);
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        let failed = |error| format!("cannot run /bin/sh: {error}");
-        let group = Group::new().map_err(failed)?;
-        let child = command.process_group(group.id.as_raw_pid()).spawn();
-        let mut child = child.map_err(failed)?;
-        match timeout(self.timeout, child.wait()).await {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(status.to_string()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no result within {:?}", self.timeout)),
-        }
+        run(self.script, self.env, self.timeout, Stdio::null()).await
+    }
+}
+
+/// Runs `script` once, and returns why it has failed.
+pub(super) async fn run(
+    script: &OsStr,
+    env: (&str, &OsStr),
+    limit: Duration,
+    output: Stdio,
+) -> Result<(), String> {
+    let mut command = Command::from(child_command("/bin/sh"));
+    command.arg("-c").arg(script).env(env.0, env.1);
+    command.stdin(Stdio::null()).stdout(output);
+    let failed = |error| format!("cannot run /bin/sh: {error}");
+    let group = Group::new().map_err(failed)?;
+    let child = command.process_group(group.id.as_raw_pid()).spawn();
+    let mut child = child.map_err(failed)?;
+    match timeout(limit, child.wait()).await {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(status.to_string()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_elapsed) => Err(format!("no result within {limit:?}")),
     }
 }

@@ -17,14 +17,13 @@ use serde::de::IgnoredAny;
 use super::{Context, ttl};
 use crate::failure::Failure;
 use crate::input::read_bounded;
-use crate::render;
 use crate::report::Data;
 use crate::target::variable;
 
 /// The maximum length of the file's name.
 const NAME_BYTES_MAX: usize = 64;
 
-pub(super) async fn run(context: &Context, key: &OsStr) -> Result<Data, Failure> {
+pub(super) async fn run(context: &Context, key: &OsStr, has_yes: bool) -> Result<Data, Failure> {
     let key = context.input.key(key)?;
     let editor = variable("VISUAL").or_else(|| variable("EDITOR"));
     let editor = editor.or(context.interactive.then(|| "vi".to_owned()));
@@ -49,7 +48,7 @@ pub(super) async fn run(context: &Context, key: &OsStr) -> Result<Data, Failure>
     let mode = fs::Permissions::from_mode(0o600);
     let written = fs::write(&path, &old.value).and_then(|()| fs::set_permissions(&path, mode));
     written.map_err(|error| Failure::file(&path, error))?;
-    match edit(context, &editor, &path, &old).await {
+    match edit(context, &editor, &path, &old, has_yes).await {
         Err(failure) if !read(&path, &old.value).is_ok_and(|new| new == old.value) => {
             dir.disable_cleanup(true);
             let message = format!(
@@ -68,6 +67,7 @@ async fn edit(
     editor: &str,
     path: &Path,
     old: &KeyValue,
+    has_yes: bool,
 ) -> Result<Data, Failure> {
     // Ctrl-C is for the editor.
     let _ignored = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt());
@@ -94,12 +94,15 @@ async fn edit(
     if new == old.value {
         return Ok(Data::Unchanged(since));
     }
-    if is_json_document(&old.value)
+    if !has_yes
+        && is_json_document(&old.value)
         && let Err(error) = serde_json::from_slice::<IgnoredAny>(&new)
     {
         let problem = format!("the value is no longer valid JSON: {error}");
         if !context.interactive {
-            render::note(context.view.format, &problem);
+            return Err(Failure::Usage(format!(
+                "{problem}; to store it anyway, pass --yes"
+            )));
         } else if !super::confirm(&format!("warning: {problem}. Store it anyway?")).await? {
             return Err(Failure::interrupted("canceled; nothing was stored"));
         }

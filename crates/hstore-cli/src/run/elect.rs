@@ -1,10 +1,10 @@
-//! `elect`: campaigns in an election and leads until Ctrl-C, or observes the leader.
+//! `elect`: campaigns in an election and leads while a command runs, or observes the leader.
 
 use bytes::Bytes;
 use hstore_client::{Error, Session};
 use tokio::time::timeout;
 
-use super::session::{close_session, open_session, print_acquired, timeout_error};
+use super::session::{Holding, close_session, open_session, run_holding, timeout_error};
 use super::signals::Signals;
 use crate::args::Elect;
 use crate::failure::Failure;
@@ -29,15 +29,15 @@ pub(super) async fn run(context: &Context, args: &Elect) -> Result<Data, Failure
     };
     let value = context.input.bytes(value)?;
     let session = open_session(context, args.ttl, &mut stop).await?;
-    let result = lead(context, name, value, &session, &mut stop).await;
+    let result = lead(context, args, (name, value), &session, &mut stop).await;
     close_session(session).await;
     result
 }
 
 async fn lead(
     context: &Context,
-    name: Bytes,
-    value: Bytes,
+    args: &Elect,
+    (name, value): (Bytes, Bytes),
     session: &Session,
     stop: &mut Signals,
 ) -> Result<Data, Failure> {
@@ -50,11 +50,15 @@ async fn lead(
         }
         _ = stop.next() => return Err(Failure::interrupted("interrupted while campaigning")),
     };
-    print_acquired(context, leadership.fence(), session)?;
-    tokio::select! {
-        _ = stop.next() => Ok(Data::Nothing),
-        () = leadership.lost() => Err(Error::ElectionLost.into()),
-    }
+    let holding = Holding {
+        session,
+        fence: leadership.fence(),
+        command: &args.command,
+        variables: &[["HSTORE_ELECT_KEY", "HSTORE_ELECT_REVISION"]],
+        error: Error::ElectionLost,
+    };
+    run_holding(context, holding, stop, leadership.lost()).await?;
+    Ok(Data::Nothing)
 }
 
 async fn observe(context: &Context, name: Bytes, count: Option<u64>) -> Result<Data, Failure> {

@@ -9,12 +9,12 @@ use hstore_client::v1::{KeyChange, Stamp};
 use hstore_client::{Batch, Change, Error, ErrorCode, KeyRange, Read, Revision, Watch};
 
 use super::kv::not_found;
-use super::plan::{differences, stored, suggest_prefix};
+use super::plan::{join, stored, suggest_prefix};
 use super::{Context, compacted, output, past};
 use crate::args::{Diff, History};
 use crate::failure::Failure;
 use crate::render;
-use crate::report::Data;
+use crate::report::{Data, Difference};
 
 /// The history of a prefix is searched backward, in ranges of revisions that grow by this factor.
 const SPAN_GROWTH: i64 = 32;
@@ -22,34 +22,55 @@ const SPAN_GROWTH: i64 = 32;
 const HELD_BYTES_MAX: usize = 64 << 20;
 
 pub(super) async fn diff(context: &Context, args: &Diff) -> Result<Data, Failure> {
-    let keys = context.input.range(&args.key, args.prefix)?;
-    suggest_prefix(context, &keys);
-    if let Err(failure) = print_differences(context, args, &keys).await {
-        let sides = [args.from].into_iter().chain(args.to);
-        return Err(compacted::explain_diff(context, &keys, sides, failure).await);
+    let other = args.other.as_ref().unwrap_or(&args.key);
+    let [old, new] = [context.input.bytes(&args.key)?, context.input.bytes(other)?];
+    let range = |name| context.input.range(name, args.is_prefix());
+    let keys = [range(&args.key)?, range(other)?];
+    suggest_prefix(context, &keys[0]);
+    if let Err(failure) = print_differences(context, args, &keys, [old.len(), new.len()]).await {
+        let sides = args.from.into_iter().chain(args.to);
+        return Err(compacted::explain_diff(context, &keys[0], sides, failure).await);
     }
     Ok(Data::Nothing)
 }
 
-async fn print_differences(context: &Context, args: &Diff, keys: &KeyRange) -> Result<(), Failure> {
+/// Pairs the keys of both sides by what follows their first `lens` bytes.
+async fn print_differences(
+    context: &Context,
+    args: &Diff,
+    keys: &[KeyRange; 2],
+    lens: [usize; 2],
+) -> Result<(), Failure> {
     let client = &context.client;
     let to = match args.to {
         Some(to) => past::revision(context, to).await?,
         None => {
             client
-                .get(keys.start().clone(), Read::default())
+                .get(keys[1].start().clone(), Read::default())
                 .await?
                 .revision
         }
     };
-    let revisions = [past::revision(context, args.from).await?, to];
-    let [old, new] = revisions.map(|revision| stored(client, keys, revision));
-    let mut differences = differences(old, new);
-    let labels = revisions.map(|it| format!("rev {it}"));
-    while let Some(difference) = differences.try_next().await? {
+    let from = match args.from {
+        Some(from) => past::revision(context, from).await?,
+        None => to,
+    };
+    let sides = [stored(client, &keys[0], from), stored(client, &keys[1], to)];
+    let mut pairs = join(sides, move |side, pair| pair.key.slice(lens[side]..));
+    let labels = [from, to].map(|it| format!("rev {it}"));
+    let mut has_keys = false;
+    while let Some((_name, [old, new])) = pairs.try_next().await? {
+        has_keys = true;
+        let key = new.as_ref().or(old.as_ref()).expect("one side has the key");
+        let difference = Difference::new(key.key.clone(), old, new);
         let mut out = output();
         render::diff(&mut out, context.view, &difference, &labels)?;
         out.flush()?;
+    }
+    if !has_keys && args.other.is_some() {
+        let message =
+            "neither name has a key; to compare prefixes, end both with /, or pass --prefix";
+        return Err(Failure::with_code(ErrorCode::KeyNotFound, message));
     }
     Ok(())
 }

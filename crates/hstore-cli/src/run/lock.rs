@@ -1,15 +1,12 @@
 //! `lock`: holds a lock while a child process runs, or until Ctrl-C.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_client::{Error, HeldLock, KeyValue, Session};
 use hstore_core::concurrency;
 
-use super::child::{GRACE, Job, supervise};
-use super::session::{close_session, open_session, print_acquired, timeout_error};
+use super::session::{Holding, close_session, open_session, run_holding, timeout_error};
 use super::signals::Signals;
 use crate::args::Lock;
 use crate::failure::Failure;
@@ -17,8 +14,6 @@ use crate::report::Data;
 use crate::run::Context;
 use crate::{render, text};
 
-/// How long before the end of an unrenewed lease the command gets SIGKILL.
-const KILL_MARGIN: Duration = Duration::from_millis(100);
 /// The maximum number of characters shown of a holder's value, which any client may have written.
 const HOLDER_LEN_MAX: usize = 120;
 
@@ -42,34 +37,17 @@ async fn hold(
     let lock = stop
         .interrupt("interrupted while waiting for the lock", acquiring)
         .await?;
-    if args.command.is_empty() {
-        print_acquired(context, lock.fence(), session)?;
-    }
-    let key = OsStr::from_bytes(lock.key());
-    let token = lock.token().to_string();
-    let grace = GRACE.min(session.ttl() / 5);
-    let job = Job {
-        words: &args.command,
-        env: vec![
-            ("ETCD_LOCK_KEY", key.into()),
-            ("ETCD_LOCK_REV", token.clone().into()),
-            ("HSTORE_LOCK_KEY", key.into()),
-            ("HSTORE_LOCK_REVISION", token.into()),
+    let holding = Holding {
+        session,
+        fence: lock.fence(),
+        command: &args.command,
+        variables: &[
+            ["ETCD_LOCK_KEY", "ETCD_LOCK_REV"],
+            ["HSTORE_LOCK_KEY", "HSTORE_LOCK_REVISION"],
         ],
-        input: None,
-        grace,
-        may_leave_processes: true,
-        runs_alone: context.input.stdin,
+        error: Error::LockLost,
     };
-    let lost = async {
-        tokio::select! {
-            () = lock.lost() => {}
-            // The command must have ended when the next holder can start.
-            () = session.expires_within(grace + KILL_MARGIN), if !args.command.is_empty() => {}
-        }
-        Error::LockLost.into()
-    };
-    supervise(job, stop, lost).await
+    run_holding(context, holding, stop, lock.lost()).await
 }
 
 async fn acquire(

@@ -17,6 +17,7 @@ pub(crate) mod doctor;
 mod edit;
 mod elect;
 mod erase;
+mod exec;
 pub(crate) mod export;
 mod history;
 mod import;
@@ -36,6 +37,7 @@ mod reconcile;
 mod register;
 mod revert;
 mod scrub;
+mod selection;
 mod session;
 pub(crate) mod signals;
 mod snapshot;
@@ -44,6 +46,7 @@ mod transfer;
 mod ttl;
 mod txn;
 mod undo;
+mod variables;
 mod watch;
 mod write;
 
@@ -175,8 +178,9 @@ pub(crate) async fn command(context: &Context, command: &Command) -> Result<Data
         Command::History(args) => history::history(context, args).await,
         Command::Diff(args) => history::diff(context, args).await,
         Command::Revert(args) => revert::run(context, args).await,
-        Command::Edit { key } => edit::run(context, key).await,
+        Command::Edit { key, yes } => edit::run(context, key, *yes).await,
         Command::Register(args) => register::run(context, args).await,
+        Command::Exec(args) => exec::run(context, args).await,
         Command::Lease(command) => lease::run(context, command).await,
         Command::User(command) => auth::user(context, command).await,
         Command::Role(command) => auth::role(context, command).await,
@@ -231,6 +235,7 @@ pub(crate) fn handles_interrupts(command: &Command) -> bool {
         command,
         Command::Edit { .. }
             | Command::Register(_)
+            | Command::Exec(_)
             | Command::Bench(_)
             | Command::Watch(_)
             | Command::Lock(_)

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hstore_client::{Change, ErrorCode, KeyRange, KeyValue, Read, Revision};
 use hstore_term::escape::is_unprintable;
 
-use super::child::{GRACE, Job, supervise};
+use super::child::{GRACE, Job, VARIABLE_BYTES_MAX, supervise};
 use super::reconcile::{self, Link, Program, Relation, digest};
 use super::signals::Signals;
 use super::{past, watch};
@@ -24,9 +24,6 @@ use crate::run::Context;
 /// The memory for the names of the keys, each with `ENTRY_BYTES` of overhead.
 const KNOWN_BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 100;
-
-/// Linux cannot start a program with a variable of 128 KiB.
-const VARIABLE_BYTES_MAX: usize = 127 * 1024;
 
 pub(super) async fn run(context: &Context, args: &Watch) -> Result<(), Failure> {
     let keys = context.input.range(&args.key, args.prefix)?;
@@ -264,7 +261,7 @@ impl Reactor<'_> {
             render::note(self.context.view.format, &note);
         }
         ran?;
-        if self.signals.has_received {
+        if self.signals.last.is_some() {
             return Err(Failure::interrupted(""));
         }
         Ok(())

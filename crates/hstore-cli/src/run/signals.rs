@@ -2,6 +2,8 @@
 //!
 //! Invariant: between commands, every signal but SIGINT has its usual effect.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -37,8 +39,10 @@ pub(super) fn interrupt_callers() {
 /// Receives signals from the moment it is created.
 pub(super) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
-    /// Whether [`Signals::next`] has returned.
-    pub(super) has_received: bool,
+    /// The last result of [`Signals::next`].
+    pub(super) last: Option<Signal>,
+    /// Whether one of the results was SIGTERM. A future can read this while another one waits.
+    pub(super) is_terminating: Rc<Cell<bool>>,
 }
 
 impl Signals {
@@ -72,7 +76,8 @@ impl Signals {
     pub(super) fn ctrl_c() -> Result<Signals, Failure> {
         let mut signals = Signals {
             streams: Vec::new(),
-            has_received: false,
+            last: None,
+            is_terminating: Rc::default(),
         };
         signals.add(Signal::INT).map(|()| signals)
     }
@@ -99,7 +104,9 @@ impl Signals {
             if [Signal::TERM, Signal::HUP].contains(&signal) {
                 PENDING.store(signal.as_raw(), Ordering::Relaxed);
             }
-            self.has_received = true;
+            self.last = Some(signal);
+            self.is_terminating
+                .update(|it| it || signal == Signal::TERM);
             return signal;
         }
     }

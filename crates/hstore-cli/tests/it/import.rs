@@ -27,14 +27,14 @@ async fn write(child: &mut Child, text: &str) {
 #[tokio::test]
 async fn dry_run_prints_pairs_and_warnings() {
     let mut child = dry_run("raw");
-    write(&mut child, "key;value;ttl\r\na;1,5;30\r\n").await;
+    write(&mut child, "key;value;revision\r\na;1,5;30\r\n").await;
     let output = child.wait_with_output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(output.stdout, b"{\"key\":\"a\",\"value\":\"1,5\"}\n");
     assert!(
         output
             .stderr
-            .starts_with(b"warning: line 2: the field `ttl`")
+            .starts_with(b"warning: line 2: revisions are not imported")
     );
 }
 

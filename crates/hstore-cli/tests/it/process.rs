@@ -291,7 +291,7 @@ async fn leftover_temporary_file_is_not_reused() {
             fs::set_permissions(path(name), fs::Permissions::from_mode(mode)).unwrap();
         }
         link(path("other"), path("all.part")).unwrap();
-        cli.run("export --file all", 0).await;
+        cli.run("export --file all --allow-empty", 0).await;
         let mode = fs::metadata(path("all")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fs::read_to_string(path("other")).unwrap(), "former");
@@ -356,7 +356,9 @@ async fn export_format_ignores_the_name_and_a_refusal_keeps_the_file() {
     let read = || fs::read_to_string(cli.dir.path().join("out.json")).unwrap();
     let output = cli.run("export --file out.json", 0).await;
     assert!(output.stderr.contains("--format json"), "{output:?}");
-    let output = cli.run("export --file out.json --format env", 2).await;
+    let output = cli
+        .run("export app/k --strip-prefix --file out.json", 2)
+        .await;
     assert!(output.stderr.contains("the key app/k"), "{output:?}");
     assert_eq!(read(), lines("app/k"));
     let output = cli.run("export app/ --strip-prefix --format env", 0).await;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use hstore_cli::shell::Server;
 use hstore_client::local::{Registry, RunningNode};
 use hstore_core::error::IoContext as _;
 use hstore_runtime::{Signals, StartRecord, data_dir};
@@ -56,18 +57,26 @@ pub(super) async fn run(args: &Local, output: Output) -> Result<Exit, CommandErr
         error.print(output.is_json());
     }
     Progress::from(output).report(&cluster.banner(&hosts));
-    let exit = shell(hosts, &mut signals).await;
+    let server = running_in(&cluster.nodes)
+        .into_iter()
+        .next()
+        .zip(std::env::current_exe().ok());
+    let server = server.map(|(node, program)| Server {
+        program: program.into(),
+        cluster: node.cluster_id,
+    });
+    let exit = shell(hosts, server, &mut signals).await;
     stop::local_nodes(running_in(&cluster.started), STOP_TIMEOUT, output).await?;
     Ok(exit)
 }
 
 /// Runs the shell until it exits or the process is told to terminate.
-async fn shell(hosts: Vec<String>, signals: &mut Signals) -> Exit {
+async fn shell(hosts: Vec<String>, server: Option<Server>, signals: &mut Signals) -> Exit {
     let terminal = tcgetattr(std::io::stdin());
     // In the shell, Ctrl-C interrupts the current command.
     let terminated = async { while signals.next().await == "SIGINT" {} };
     // The shell has a thread of its own, because a script blocks while it waits for input.
-    let run = move || Handle::current().block_on(hstore_cli::shell::start(hosts));
+    let run = move || Handle::current().block_on(hstore_cli::shell::start(hosts, server));
     tokio::select! {
         exit = spawn_blocking(run) => exit.unwrap_or(Exit::Failure),
         () = terminated => {
@@ -217,7 +226,7 @@ impl LocalCluster {
             "Leaving the shell stops the nodes that it started. Run this command again to resume."
         };
         let mut text = format!(
-            "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar\n\n",
+            "\n  data       {}\n  dashboard  {scheme}://{host}/\n  try        set foo bar, then kill n1, get foo and restart n1\n\n",
             output::path(&self.dir)
         );
         let known = registry::registered_nodes(&Registry::for_current_user());

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use hstore_term::decode::{from_windows_1252, to_utf8};
+use hstore_term::decode::to_utf8;
 
 use super::error::{Problem, SettingsError};
 use super::layers::{Layer, Origin};
@@ -17,28 +17,16 @@ pub(super) fn read(path: &Path) -> Result<Layer, SettingsError> {
         let path = path.to_owned();
         SettingsError::single(Problem::Unreadable { path, source })
     })?;
-    let parse = |text: &str| {
-        // TOML allows CRLF, but not CR alone.
-        let text = text.replace("\r\n", "\n").replace('\r', "\n");
-        Layer::from_toml(&text, path, &Origin::File(path.to_owned()))
-    };
-    let error = match to_utf8(&bytes) {
-        Ok(text) => return parse(&text),
-        Err(error) => error,
-    };
-    // The encoding is a guess, which may affect only comments: a misread `data` would start an
-    // empty node.
-    let guessed = from_windows_1252(&bytes)
-        .map(|text| parse(&text))
-        .transpose()?;
-    let layer = guessed.filter(|layer| layer.iter().all(|(_, entry)| entry.value.is_ascii()));
-    layer.ok_or_else(|| {
+    let text = to_utf8(&bytes).map_err(|error| {
         SettingsError::single(Problem::Malformed {
             path: path.to_owned(),
             line: error.line() as usize,
             message: error.reason(),
         })
-    })
+    })?;
+    // TOML allows CRLF, but not CR alone.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    Layer::from_toml(&text, path, &Origin::File(path.to_owned()))
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
@@ -107,10 +95,9 @@ mod tests {
         for newline in ["\n", "\r\n", "\r"] {
             let text = "# Zürich\nname = \"n1\"\n".replace('\n', newline);
             let marked = format!("\u{feff}{text}");
-            let encodings: [Vec<u8>; 4] = [
+            let encodings: [Vec<u8>; 3] = [
                 marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
+                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
                 marked.into(),
             ];
             for bytes in encodings {

@@ -212,7 +212,7 @@ fn no_write_removes_a_ttl_silently() {
     node.cli("set k w --if-absent --ttl 1h")
         .failed(4, "already exists");
     assert_eq!(node.cli("lease list").ok().lines().count(), 1);
-    node.cli("export").stderr_has("1 key with a lease");
+    assert_contains(&node.cli("export").ok(), "\"hstore_ttl\":");
     assert_eq!(node.cli("export --skip-leased").ok(), "");
     for write in [
         "set k v",
@@ -343,12 +343,12 @@ fn output_of_a_killed_export_deletes_nothing() {
         );
     }
     let pipeline = format!(
-        "echo a=1 | {} import - --prefix b/ --sync",
+        "echo a=1 | {} import - --prefix a/ --sync",
         cli_binary().display()
     );
     world
         .run(&mut world.command("sh", &["-c", &pipeline]))
-        .stderr_has("use JSON");
+        .failed(2, "--accept pipe");
 }
 
 #[test]

@@ -451,9 +451,9 @@ fn watched_file_is_written_in_every_format_and_its_reload_is_repeated() {
         if format == "env" {
             world.file("fail", b"");
             world.file("hang", b"");
-            node.put("a/not a name", "");
+            node.put("a/binary", "\0");
             export.await_output("cannot export the key");
-            node.cli(&["delete", "a/not a name"]).ok();
+            node.cli(&["delete", "a/binary"]).ok();
         }
         node.put("a/PORT", "second");
         let expected = node.cli(line).ok();

@@ -344,7 +344,9 @@ impl Sample {
         let expected = fs::read_to_string(self.host.world.path("export.jsonl")).unwrap();
         let user = self.contents.user;
         let release = self.contents.release;
-        let export = self.cli(node, &format!("--user {user}:pw export")).ok();
+        let export = self
+            .cli(node, &format!("--user {user}:pw export --no-ttl"))
+            .ok();
         assert!(export.lines().eq(expected.lines()), "{release} differs");
     }
 

@@ -68,7 +68,7 @@ fn export_of_a_point_equals_the_live_export_in_every_format() {
         let args = format!("export app/ --strip-prefix --skip-leased --format {format}");
         node.cli(args).ok()
     });
-    let with_leased = node.cli("export app/").ok();
+    let with_leased = node.cli("export app/ --no-ttl").ok();
     let time_us = now_us();
     wait_for("a later time", || now_us() > time_us + 50_000);
     node.cli("delete app/ --prefix --yes").ok();
@@ -136,7 +136,7 @@ fn failed_export_keeps_the_file_and_is_no_input_for_an_import() {
     let world = World::new();
     let node = start_with_large_backup(&world);
     node.cli("set locks/a v --ttl 1h").ok();
-    await_archived(&world, node.put("app/z-not-a-variable", "v"));
+    await_archived(&world, node.put("app/z-not-a-variable", "\0"));
     node.cli("delete app/ --prefix --yes").ok();
     let late = "archive app/ --to-revision REVISION --strip-prefix --format env";
     let revision = node.put("other", "v") - 2;
@@ -311,4 +311,28 @@ fn key_that_appears_after_the_preview_is_skipped() {
     assert_contains(&screen.output(), "2 created, 1 skipped");
     let values: Vec<_> = node.scan(b"").into_values().collect();
     assert_eq!(values, ["old", "new", "old"]);
+}
+
+#[test]
+fn doubtful_end_of_a_backup_needs_a_chosen_point() {
+    let world = World::new();
+    let mut node = world.start("n1", "");
+    enable_backup(&world, &node);
+    let revision = node.put("app/k", "v");
+    await_archived(&world, revision);
+    node.stop();
+    let head = files_under(&world.path("archive"))
+        .into_iter()
+        .find(|it| it.ends_with("head"))
+        .unwrap();
+    let marker = head.with_file_name("diverged");
+    for file in [&marker, &head] {
+        fs::write(file, "").unwrap();
+        export(&world, "archive app/").failed(4, "--to-revision");
+        world
+            .server("restore archive --data new")
+            .failed(4, "--to-revision");
+        export(&world, &format!("archive app/ --to-revision {revision}")).ok();
+        fs::remove_file(file).unwrap();
+    }
 }

@@ -66,7 +66,7 @@ fn commands_of_other_clients_work() {
     for (args, expected) in [
         ("write -k job/1 -v a", "OK  rev 2\n"),
         ("SET job/2 b", "OK  rev 3\n"),
-        ("set job/10 -Xss1m", "OK  rev 4\n"),
+        ("set job/10 -- -Xss1m", "OK  rev 4\n"),
         ("update -v c -k job/2", "OK  rev 5\n"),
         ("read -k job/2", "c\n"),
         ("keys job/?", "job/1\njob/2\n"),

@@ -1,5 +1,5 @@
-//! `export --watch`, `register` and `watch -- COMMAND` meet each event in the life of a cluster, as a
-//! restricted user. One instance of each keeps running, and another is restarted during the event.
+//! `export --watch`, `register`, `watch -- COMMAND` and `exec --restart` meet each event in the life of
+//! a cluster, as a restricted user. One instance of each keeps running, and another is restarted during the event.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -48,19 +48,21 @@ impl Site {
         fs::remove_dir_all(self.world.path("issued")).unwrap();
     }
 
-    fn spawn(&self, instance: &str) -> [Process; 3] {
+    fn spawn(&self, instance: &str) -> [Process; 4] {
         let hosts = host_list(&self.nodes);
         let lines = [
             format!("export app/conf/ --dir {instance} --watch"),
             format!("register app/{instance} up --ttl 3s"),
             "watch app/conf/ --prefix".to_owned(),
+            "exec app/conf/ --restart".to_owned(),
         ];
         let scripts = [
             format!("cat {instance}/* > {instance}.export"),
             "echo started; exec sleep 600".to_owned(),
             format!("echo \"$HSTORE_WATCH_EVENT $HSTORE_WATCH_KEY $(cat)\" >> {instance}.watch"),
+            format!("printf %s \"$kept$late$new\" > {instance}.exec; exec sleep 600"),
         ];
-        [0, 1, 2].map(|index| {
+        [0, 1, 2, 3].map(|index| {
             let line = format!(
                 "-h {hosts} --cacert tls/ca.pem --cert tls/cert.pem --key tls/key.pem {} -- sh -c",
                 lines[index]
@@ -113,7 +115,7 @@ enum Event {
 fn happen(
     site: &mut Site,
     event: Event,
-    running: &[Process; 3],
+    running: &[Process; 4],
 ) -> (&'static str, &'static [&'static str]) {
     let world = site.world.clone();
     let data = site.node().data.clone();
@@ -224,7 +226,7 @@ fn meet(event: Event) {
     site.cli("set app/conf/late 2");
     for instance in ["running", "restarted"] {
         wait_for(instance, || {
-            site.read(&format!("{instance}.export")) == "22"
+            ["export", "exec"].map(|it| site.read(&format!("{instance}.{it}"))) == ["22"; 2]
         });
     }
     wait_for("the watch is current", || {
@@ -240,7 +242,7 @@ fn meet(event: Event) {
     }
     if event == Event::EmptyCluster {
         site.cli("set app/conf/kept unrelated");
-        for process in [&running[0], &running[2], &restarted[0]] {
+        for process in [&running[0], &running[2], &running[3], &restarted[0]] {
             wait_for("the cluster is refused", || {
                 process.output().contains("is unrelated to")
             });
@@ -250,6 +252,7 @@ fn meet(event: Event) {
             ["2", "2"]
         );
         assert_eq!(site.read("running.watch"), seen);
+        assert_eq!(site.read("running.exec"), "22");
         restarted[0].kill();
         let line = "export app/conf/ --dir restarted";
         let refusal = site.node().cli(line);
@@ -273,6 +276,7 @@ fn meet(event: Event) {
             site.cli("set app/conf/new 4");
             ["running", "restarted"].iter().all(|instance| {
                 site.read(&format!("{instance}.export")) == format!("{contents}4")
+                    && site.read(&format!("{instance}.exec")) == format!("{contents}4")
                     && site.read(&format!("{instance}.watch")).ends_with("new 4\n")
             })
         });

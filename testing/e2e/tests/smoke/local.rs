@@ -42,6 +42,17 @@ fn second_run_resumes_the_cluster_and_leaves_no_process() {
 }
 
 #[test]
+fn shell_kills_and_restarts_a_node() {
+    let world = World::new();
+    let _guard = DetachedGuard { world: &world };
+    let lines = "set a kept-value\nkill n1\nget a\nrestart n1\nSTOP n2\nget a\n";
+    let output = script(&world, "", lines).ok();
+    assert_contains(&output, "n1 killed");
+    assert_eq!(output.matches("kept-value").count(), 2, "{output}");
+    assert_eq!(running_names(&world), [""; 0]);
+}
+
+#[test]
 fn shell_stops_only_the_nodes_that_it_started() {
     let world = World::new();
     let _guard = DetachedGuard { world: &world };

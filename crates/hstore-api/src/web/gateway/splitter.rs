@@ -14,8 +14,8 @@ pub(super) struct Splitter(StreamBuffer);
 impl Splitter {
     /// Waits for the first bytes. UTF-16 comes from a saved file, so it is read whole.
     pub(super) async fn new(mut buffer: StreamBuffer) -> Result<Splitter, Status> {
-        buffer.fill_to(2).await?;
-        if let [0 | 0xfe | 0xff, ..] | [_, 0, ..] = buffer.bytes() {
+        buffer.fill_to(1).await?;
+        if let [0xfe | 0xff, ..] = buffer.bytes() {
             while buffer.fill().await? {}
             let whole = buffer.take(buffer.bytes().len());
             buffer.push(json::text(&whole)?.as_bytes())?;

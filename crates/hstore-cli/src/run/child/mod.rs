@@ -1,4 +1,4 @@
-//! Supervises the commands of `lock`, `register`, `watch` and `export --watch`.
+//! Supervises the commands of `exec`, `lock`, `elect`, `register`, `watch` and `export --watch`.
 //!
 //! Invariant: a command ends with all its descendants before [`supervise`] returns, or
 //! at once if this process is killed. The exceptions are [`Job::may_leave_processes`] and
@@ -26,12 +26,15 @@ use tokio::time::{Instant, sleep};
 
 use self::descendants::{Descendants, is_in_group};
 use self::terminal::Terminal;
+pub(super) use self::terminal::is_foreground;
 use super::signals::{self, Signals};
 use crate::failure::Failure;
 use crate::platform::{Survivors, kill_script};
 
-/// The longest [`Job::grace`].
+/// The usual [`Job::grace`].
 pub(super) const GRACE: Duration = Duration::from_secs(5);
+/// Linux cannot start a program with a variable of 128 KiB.
+pub(super) const VARIABLE_BYTES_MAX: usize = 127 * 1024;
 /// The wait after SIGKILL. A dead process stays in its group if nothing reaps it.
 const KILL_WAIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
@@ -43,7 +46,7 @@ const DETACHED: &str = "one of its processes has detached itself and is still ru
 pub(super) struct Job<'a> {
     /// The program and its arguments. Without a program, the job only waits for a signal.
     pub(super) words: &'a [OsString],
-    pub(super) env: Vec<(&'static str, OsString)>,
+    pub(super) env: Vec<(&'a str, OsString)>,
     /// The standard input. By default, it is inherited.
     pub(super) input: Option<Bytes>,
     /// The delay between SIGTERM and SIGKILL.

@@ -78,6 +78,11 @@ impl Drop for Terminal {
     }
 }
 
+/// Returns whether standard input is a terminal that this process may configure.
+pub(in crate::run) fn is_foreground() -> bool {
+    tcgetpgrp(io::stdin()).is_ok_and(|owner| Some(owner) == own_group())
+}
+
 /// A group from outside this PID namespace has the ID 0, which rustix's `getpgrp` does not allow.
 /// `recipes_work_as_printed` runs in such a group.
 fn own_group() -> Option<Pid> {

@@ -2,19 +2,23 @@
 //!
 //! Invariants:
 //! - `import` reads the same pairs back, without options. A pair for which it would not is an error.
+//!   Only `.env` renames a key, as `exec` does.
 //! - A spreadsheet finds no formula in the CSV, and a shell that reads the `.env` runs no command.
 //! - Every write but the last ends within a record, so `import` rejects the output of a failed export.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use hstore_term::escape::is_unprintable;
 
 use crate::args::ExportFormat;
-use crate::jsonl;
+use crate::jsonl::{self, TEXT_FIELD};
 use crate::run::import::{
     self, CSV_HEADER, ENV_HEADER, INDICATORS_MAX, RECORD_BYTES_MAX, YAML_HEADER,
 };
+use crate::run::variables;
 use crate::text::{self, to_base64};
 
 /// Leaves room for the lookahead of the readers.
@@ -22,15 +26,18 @@ const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - 512 * 1024;
 
 /// YAML needs a `?` before a key of more than 1024 characters.
 const SIMPLE_KEY_BYTES_MAX: usize = 1000;
-/// Variables that sh or bash evaluates as arithmetic, a prompt or a command, even if they are quoted.
-const EVALUATED_NAMES: &str = "BASH_ALIASES BASH_CMDS BASH_ENV BASHPID HISTCMD LINENO MAILCHECK MAILPATH \
-                               OPTIND PROMPT_COMMAND PS0 PS1 PS2 PS3 PS4 RANDOM SECONDS SRANDOM";
+/// The memory for the names of the variables, each with `ENTRY_BYTES` of overhead.
+const NAMES_BYTES_MAX: usize = 64 << 20;
+const ENTRY_BYTES: usize = 100;
 
 pub(in crate::run) struct Encoder {
     format: ExportFormat,
     is_empty: bool,
     /// The first variable that dotenv libraries read differently from a shell, and their number.
     unportable: Option<(String, u64)>,
+    /// The variables so far.
+    names: BTreeSet<String>,
+    names_bytes: usize,
     /// The output that the caller has not taken yet.
     buffer: Vec<u8>,
     /// For each record, the lengths at which `buffer` is invalid input.
@@ -50,31 +57,46 @@ impl Encoder {
             format,
             is_empty: true,
             unportable: None,
+            names: BTreeSet::new(),
+            names_bytes: 0,
             buffer: start.into(),
             cuts: Vec::new(),
         }
     }
 
+    /// Returns whether [`Encoder::push`] writes a TTL.
+    pub(in crate::run) fn holds_ttl(&self) -> bool {
+        matches!(self.format, ExportFormat::Jsonl | ExportFormat::Json)
+    }
+
     /// Appends a pair, or returns why the format cannot hold it.
-    pub(in crate::run) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    pub(in crate::run) fn push(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Option<Duration>,
+    ) -> Result<(), &'static str> {
         let start = self.buffer.len();
         let record = match self.format {
             _ if key.is_empty() => {
                 return Err("it is empty without the prefix; omit --strip-prefix");
             }
             ExportFormat::Jsonl => {
-                jsonl::write(&mut self.buffer, key, value);
+                jsonl::write(&mut self.buffer, key, value, ttl);
+                if std::mem::take(&mut self.is_empty) {
+                    mark_as_text(&mut self.buffer, false);
+                }
                 self.cuts.push(start + 1..=self.buffer.len() - 2);
                 return Ok(());
             }
-            ExportFormat::Json => json(key, value, self.is_empty),
+            ExportFormat::Json => json(key, value, ttl, self.is_empty),
             ExportFormat::Yaml => yaml(key, value).into(),
             ExportFormat::Csv => csv(key, value).into(),
             ExportFormat::Env => {
-                let (line, is_portable) = env(key, value)?;
+                let name = self.variable(key)?;
+                let (line, is_portable) = env(&name, value)?;
                 if !is_portable {
-                    let first = || (String::from_utf8_lossy(key).into_owned(), 0);
-                    self.unportable.get_or_insert_with(first).1 += 1;
+                    self.unportable.get_or_insert((name, 0)).1 += 1;
                 }
                 line.into()
             }
@@ -94,6 +116,23 @@ impl Encoder {
         }
         self.is_empty = false;
         Ok(())
+    }
+
+    /// Returns the variable for a key, unless an earlier key has it.
+    fn variable(&mut self, key: &[u8]) -> Result<String, &'static str> {
+        let name = variables::name(key)?;
+        self.names_bytes += name.len() + ENTRY_BYTES;
+        if name.as_bytes() != key && variables::is_controlling(&name) {
+            Err("its variable could decide which code a program runs; rename the key")
+        } else if self.names_bytes > NAMES_BYTES_MAX {
+            Err("there are too many variables for one file; use a longer prefix")
+        } else if self.names.insert(name.clone()) {
+            Ok(name)
+        } else {
+            Err(
+                "an earlier key becomes the same variable, in uppercase and with `_` for punctuation; rename one",
+            )
+        }
     }
 
     /// Returns whether the format can hold a key that ends with a slash, such as a folder of Consul.
@@ -153,16 +192,19 @@ impl Encoder {
     }
 }
 
-fn json(key: &[u8], value: &[u8], is_first: bool) -> Vec<u8> {
+/// The first record decides whether `import` takes the file for the output of etcd or Consul.
+fn mark_as_text(line: &mut Vec<u8>, is_in_array: bool) {
+    if import::looks_encoded(line, is_in_array) {
+        line.truncate(line.len() - "}\n".len());
+        line.extend(format!(",\"{TEXT_FIELD}\":true}}\n").bytes());
+    }
+}
+
+fn json(key: &[u8], value: &[u8], ttl: Option<Duration>, is_first: bool) -> Vec<u8> {
     let mut record = Vec::new();
-    jsonl::write(&mut record, key, value);
-    // The first record decides whether `import` takes the file for etcd's output.
-    if is_first && import::looks_encoded(&record) {
-        let key = String::from_utf8_lossy(key);
-        let value = to_base64(value);
-        record = serde_json::json!({"key": key, "value_b64": value})
-            .to_string()
-            .into();
+    jsonl::write(&mut record, key, value, ttl);
+    if is_first {
+        mark_as_text(&mut record, true);
     }
     let separator = if is_first { "\n  " } else { ",\n  " };
     [separator.as_bytes(), record.trim_ascii_end()].concat()
@@ -186,7 +228,7 @@ fn yaml_scalar(bytes: &[u8]) -> String {
     for c in text.chars() {
         match c {
             '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(c.escape_default()),
-            _ if is_unprintable(c) || matches!(c, '\u{fffe}' | '\u{ffff}') => {
+            _ if is_unprintable(c) || matches!(c, '\u{a0}' | '\u{fffe}' | '\u{ffff}') => {
                 write!(quoted, "\\u{:04x}", u32::from(c)).expect("a string can grow");
             }
             _ => quoted.push(c),
@@ -223,27 +265,13 @@ fn is_safe_cell(text: &str) -> bool {
 }
 
 /// Returns a line for a shell, and whether the dotenv libraries of Python and Node read the same value.
-fn env(key: &[u8], value: &[u8]) -> Result<(String, bool), &'static str> {
-    // A shell would run `a/b='c'` as a command.
-    if key[0].is_ascii_digit()
-        || !key
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
-    {
-        return Err(
-            "a variable's name has only letters, digits and `_`, and no digit first; pass a \
-                    prefix and --strip-prefix, or use another format",
-        );
-    }
-    let name = String::from_utf8_lossy(key);
+fn env(name: &str, value: &[u8]) -> Result<(String, bool), &'static str> {
     let text = str::from_utf8(value)
         .ok()
         .filter(|text| !text.contains(['\0', '\r']));
     let text =
         text.ok_or(".env cannot hold binary data or carriage returns; use another format")?;
-    if EVALUATED_NAMES.split(' ').any(|special| special == name)
-        || (name == "ENV" && text.contains(['$', '`']))
-    {
+    if variables::is_evaluated(name) || (name == "ENV" && text.contains(['$', '`'])) {
         return Err("a shell could run the value of this variable; use another format");
     }
     let quote = if text.contains('\'') { '"' } else { '\'' };

@@ -1,34 +1,29 @@
-//! `export --dir` and `export --watch`: write a prefix as files, once or whenever its keys change.
+//! Writes keys as files: a directory, or one file that is rendered, checked or kept current.
 //!
-//! The watch only triggers updates. Each update compares the whole prefix at one revision.
-//!
-//! Invariant: without consent, no file is replaced or removed for an unrelated cluster.
+//! Invariants:
+//! - Without consent, no file is replaced or removed for an unrelated cluster.
+//! - No file changes unless the whole update has been encoded, and has passed the check.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use bytes::Bytes;
 use hstore_client::{KeyRange, Read, Revision};
-use tokio::time::timeout;
+use hstore_core::concurrency::is_contender;
 
 use super::mirror::{Access, Mirror, state_name};
-use super::reload::Reload;
-use super::{MODE, Records, tree};
+use super::records::Records;
+use super::template::Template;
+use super::{MODE, staged, tree, watcher};
 use crate::args::Export;
 use crate::failure::Failure;
 use crate::input::INPUT_BYTES_MAX;
 use crate::report::Data;
-use crate::run::reconcile::{self, Link, Program, Relation};
-use crate::run::signals::Signals;
+use crate::run::reconcile::{Link, Relation};
+use crate::run::selection::Selection;
 use crate::run::{Context, past};
 use crate::{render, text};
-
-/// A burst ends after this time without a change, or after `BURST_TIME_MAX`.
-const QUIET_TIME: Duration = Duration::from_millis(500);
-const BURST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The memory for the names, of which there are a few copies with `ENTRY_BYTES` of overhead each.
 const NAMES_BYTES_MAX: usize = 32 << 20;
@@ -39,20 +34,36 @@ const UNSAFE_NAME: &str = "its name is not a safe path";
 /// The names that an update could not write, with the reasons.
 type Skipped = BTreeSet<(Vec<u8>, &'static str)>;
 
-struct Exporter<'a> {
-    context: &'a Context,
-    args: &'a Export,
-    prefix: Bytes,
+/// The whole output of an export to one file.
+pub(super) struct Contents {
+    pub(super) bytes: Vec<u8>,
+    pub(super) revision: Revision,
+    /// The number of pairs.
+    pub(super) count: u64,
+}
+
+pub(super) struct Exporter<'a> {
+    pub(super) context: &'a Context,
+    pub(super) args: &'a Export,
+    /// Only a template has several prefixes.
+    pub(super) selection: Selection,
+    template: Option<Template>,
     dir: PathBuf,
     /// With `--file`, the name of the one file in `dir` that has all pairs.
     file: Option<Vec<u8>>,
-    mirror: Mirror,
+    pub(super) mirror: Mirror,
     skipped: Skipped,
     /// The number of pairs in the last update.
-    pairs: u64,
+    pub(super) pairs: u64,
 }
 
-pub(super) async fn run(context: &Context, args: &Export, prefix: Bytes) -> Result<Data, Failure> {
+pub(super) async fn run(
+    context: &Context,
+    args: &Export,
+    selection: Selection,
+    template: Option<Template>,
+) -> Result<Data, Failure> {
+    let prefix = selection.first();
     let (dir, file) = match (&args.dir, &args.file) {
         (Some(dir), _) => (dir.clone(), None),
         (None, file) => split_file(file.as_deref().unwrap_or(Path::new("")))?,
@@ -60,13 +71,14 @@ pub(super) async fn run(context: &Context, args: &Export, prefix: Bytes) -> Resu
     if dir.starts_with("~") {
         return Err(Failure::usage("~ is not expanded here; give the full path"));
     }
-    let mirror = open(&dir, file.as_deref(), &prefix, args)?;
-    let link = Link::new(context, &KeyRange::prefix(&prefix), mirror.source());
+    let mirror = open(&dir, file.as_deref(), prefix, args)?;
+    let link = Link::new(context, &KeyRange::prefix(prefix), mirror.source());
     let mut link = link.serializable(args.consistency.serializable);
     let mut exporter = Exporter {
         context,
         args,
-        prefix,
+        selection,
+        template,
         dir,
         file,
         mirror,
@@ -74,16 +86,7 @@ pub(super) async fn run(context: &Context, args: &Export, prefix: Bytes) -> Resu
         pairs: 0,
     };
     if args.follow.watch {
-        let reload = Reload::new(context, &args.follow, Signals::listen()?);
-        let mut watcher = Watcher {
-            exporter,
-            reload,
-            is_stale: true,
-        };
-        return match reconcile::run(&mut watcher, &mut link).await {
-            Ok(()) | Err(Failure::Interrupted(_)) => Ok(Data::Nothing),
-            Err(failure) => Err(failure),
-        };
+        return watcher::run(exporter, &mut link).await;
     }
     link.connect().await?;
     let (Revision(revision), _has_changed) = exporter.update(&mut link).await?;
@@ -106,7 +109,7 @@ fn split_file(path: &Path) -> Result<(PathBuf, Option<Vec<u8>>), Failure> {
     let is_special = target.symlink_metadata().is_ok_and(|it| !it.is_file());
     let Some(name) = name.filter(|it| tree::is_valid(it) && !is_special) else {
         return Err(Failure::usage(
-            "with --watch, --file must name a regular file",
+            "with --watch, --check or --template, --file must name a regular file",
         ));
     };
     let dir = target.parent().filter(|it| !it.as_os_str().is_empty());
@@ -139,60 +142,19 @@ pub(super) fn has_state(path: &Path) -> bool {
     dir.join(state_name(&subject_of_file(&name))).is_dir()
 }
 
-/// `export --watch`.
-struct Watcher<'a> {
-    exporter: Exporter<'a>,
-    reload: Reload<'a>,
-    /// Whether the command must run even if the next update changes no file.
-    is_stale: bool,
-}
-
-impl Program for Watcher<'_> {
-    const CONSEQUENCE: &'static str = "keeping the files";
-
-    async fn follow(&mut self, link: &mut Link<'_>) -> Result<(), Failure> {
-        let Watcher {
-            exporter,
-            reload,
-            is_stale,
-        } = self;
-        // After a rollback, the same revision may have another value.
-        exporter.mirror.forget_revisions();
-        loop {
-            let update = reload.signals.interrupt("", exporter.update(link)).await;
-            // A failed commit may have replaced some files.
-            *is_stale |= matches!(update, Err(Failure::Io { .. }));
-            let (revision, has_changed) = update?;
-            if std::mem::take(is_stale) || has_changed {
-                let pairs = exporter.pairs;
-                let view = exporter.context.view;
-                let exported = Data::Exported {
-                    pairs,
-                    revision: revision.0,
-                };
-                // The service needs its reload even if the reader of the log has ended.
-                let _may_be_closed = render::print(view, &exported);
-                reload.start(revision).await?;
-            }
-            let mut watch = link
-                .watch(KeyRange::prefix(&exporter.prefix), revision.next())
-                .begin();
-            reload.wait(watch.next()).await??;
-            let burst = async { while let Ok(Ok(_)) = timeout(QUIET_TIME, watch.next()).await {} };
-            let _elapsed = reload.wait(timeout(BURST_TIME_MAX, burst)).await?;
-        }
-    }
-
-    async fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Failure> {
-        self.reload.wait(work).await
-    }
-}
-
 impl Exporter<'_> {
     /// Brings the files to one revision. Returns that, and whether any file has changed.
-    async fn update(&mut self, link: &mut Link<'_>) -> Result<(Revision, bool), Failure> {
+    pub(super) async fn update(
+        &mut self,
+        link: &mut Link<'_>,
+    ) -> Result<(Revision, bool), Failure> {
         if !self.mirror.is_in_place() {
-            self.mirror = open(&self.dir, self.file.as_deref(), &self.prefix, self.args)?;
+            self.mirror = open(
+                &self.dir,
+                self.file.as_deref(),
+                self.selection.first(),
+                self.args,
+            )?;
         }
         let dir = self.dir.clone();
         let file_error = |error| Failure::file(&dir, error);
@@ -204,12 +166,21 @@ impl Exporter<'_> {
             None => self.stage_keys(link, read, &mut skipped).await?,
         };
         self.check_consent(link, pairs)?;
+        let is_plain_export =
+            !self.args.follow.watch && !self.args.accept_cluster && self.template.is_none();
+        if pairs == 0 && is_plain_export && self.mirror.would_alter_files() {
+            super::refuse_empty(self.args)?;
+        }
+        staged::check(self.args, &self.mirror, self.file.as_deref()).await?;
         link.accept(revision);
         self.mirror.set_source(&link.found).map_err(file_error)?;
         let on_blocked = |name: &[u8], reason| _ = skipped.insert((name.to_vec(), reason));
         let has_changed = self.mirror.commit(on_blocked).map_err(file_error)?;
         for (name, reason) in skipped.difference(&self.skipped).take(20) {
-            let key = self.context.view.text(&[&self.prefix, &name[..]].concat());
+            let key = self
+                .context
+                .view
+                .text(&[self.selection.first(), &name[..]].concat());
             self.note(&format!("skipping {}: {reason}", text::excerpt(&key, 200)));
         }
         for note in std::mem::take(&mut self.mirror.notes) {
@@ -246,30 +217,54 @@ impl Exporter<'_> {
         read: Read,
         name: &[u8],
     ) -> Result<(Revision, u64), Failure> {
-        let mut pages = link
-            .client
-            .pages(KeyRange::prefix(&self.prefix), read, None);
-        let mut records = Records::of_export(self.context, self.args, self.prefix.len());
-        let mut revision = read.revision;
-        let mut contents = Vec::new();
-        while let Some(page) = pages.next().await? {
-            revision = page.revision;
-            page.pairs.iter().for_each(|pair| link.found.observe(pair));
-            records.push(&page.pairs)?;
-            contents.append(&mut records.encoder.take());
-            if contents.len() as u64 >= INPUT_BYTES_MAX {
+        let (contents, notes) = match &self.template {
+            Some(template) => (
+                template
+                    .render(self.args, &self.selection, link, read)
+                    .await?,
+                Vec::new(),
+            ),
+            None => self.encode(link, read).await?,
+        };
+        let is_new = self.mirror.add(name, contents.revision.0, &contents.bytes);
+        if is_new.map_err(|error| Failure::file(&self.dir, error))? {
+            self.mirror.notes.extend(notes);
+        }
+        Ok((contents.revision, contents.count))
+    }
+
+    /// Returns all pairs in the chosen format, and the notes about them.
+    async fn encode(
+        &self,
+        link: &mut Link<'_>,
+        read: Read,
+    ) -> Result<(Contents, Vec<String>), Failure> {
+        let mut records =
+            Records::of_export(self.context.view, self.args, self.selection.first().len());
+        let mut bytes = Vec::new();
+        let client = link.client.clone();
+        let revision = self.selection.read(link, read, async |_index, pairs| {
+            records.push_page(&client, pairs).await?;
+            bytes.append(&mut records.encoder.take());
+            if bytes.len() as u64 >= INPUT_BYTES_MAX {
                 return Err(Failure::usage(
-                    "with --watch, a file is limited to 64 MiB; use --dir",
+                    "with --watch or --check, a file is limited to 64 MiB; use --dir",
                 ));
             }
-        }
-        let warning = records.encoder.warning();
-        contents.append(&mut records.encoder.finish());
-        let is_new = self.mirror.add(name, revision.0, &contents);
-        if is_new.map_err(|error| Failure::file(&self.dir, error))? {
-            self.mirror.notes.extend(warning);
-        }
-        Ok((revision, records.count))
+            Ok(())
+        });
+        let revision = revision.await?;
+        let notes = records.notes().collect();
+        let count = records.count;
+        bytes.append(&mut records.encoder.finish());
+        Ok((
+            Contents {
+                bytes,
+                revision,
+                count,
+            },
+            notes,
+        ))
     }
 
     /// Stages a file for each key that has changed. Returns their revision and the number of keys.
@@ -279,18 +274,20 @@ impl Exporter<'_> {
         read: Read,
         skipped: &mut Skipped,
     ) -> Result<(Revision, u64), Failure> {
-        let start = self.prefix.len();
+        let prefix = self.selection.first();
+        let start = prefix.len();
         let client = &link.client;
         let names = Read {
             keys_only: true,
             ..read
         };
-        let mut pages = client.pages(KeyRange::prefix(&self.prefix), names, None);
+        let mut pages = client.pages(KeyRange::prefix(prefix), names, None);
         let mut revision = read.revision;
         let mut names_bytes = 0;
         let mut count = 0;
         while let Some(page) = pages.next().await? {
             revision = page.revision;
+            link.found.advance(revision);
             count += page.pairs.len() as u64;
             let mut changed = BTreeSet::new();
             for pair in page.pairs {
@@ -299,7 +296,7 @@ impl Exporter<'_> {
                 if pair.key.ends_with(b"/") {
                     // Its value tells whether it is only a folder, as in Consul.
                     changed.insert(pair.key);
-                } else if super::is_lock(&pair) && !self.args.follow.watch {
+                } else if is_contender(&pair.key, pair.lease) && !self.args.follow.watch {
                     // A permanent copy would block it.
                 } else if !tree::is_valid(name) {
                     let reason = if name.starts_with(b"/") {
@@ -343,7 +340,7 @@ impl Exporter<'_> {
         Ok((revision, count))
     }
 
-    fn note(&self, text: &str) {
+    pub(super) fn note(&self, text: &str) {
         render::note(self.context.view.format, text);
     }
 }

@@ -180,6 +180,40 @@ impl Mirror {
             || surplus.any(|(name, digest)| self.inspect(name).is_some_and(|it| it.0 == *digest))
     }
 
+    /// Returns whether a commit has anything to do.
+    pub(super) fn has_pending(&self) -> bool {
+        !self.staged.is_empty()
+            || self
+                .manifest
+                .iter()
+                .any(|it| !self.next.contains_key(&it.0))
+    }
+
+    /// Passes each file that would exist after a commit to `visit`, in the order of their names.
+    pub(super) fn read_next(
+        &self,
+        mut visit: impl FnMut(&[u8], File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let numbers: BTreeMap<_, _> = self.staged.iter().zip(0_usize..).collect();
+        self.next.keys().try_for_each(|name| {
+            let file = match numbers.get(name) {
+                Some(number) => self.state.open(number.to_string().as_bytes()),
+                None => self.root.open(name),
+            };
+            visit(name, file?)
+        })
+    }
+
+    /// Returns whether a file of the last commit has been deleted.
+    pub(super) fn has_lost_file(&self) -> bool {
+        let is_missing = |name: &Vec<u8>| self.root.metadata(name).is_ok_and(|it| it.0.is_none());
+        self.current.keys().any(is_missing)
+    }
+
+    pub(super) fn state_path(&self) -> &Path {
+        &self.state_path
+    }
+
     /// Discards what has been added since the last commit, also by an earlier process.
     pub(super) fn reset(&mut self) -> io::Result<()> {
         (self.next, self.staged, self.replaces_contents) = Default::default();
@@ -223,6 +257,12 @@ impl Mirror {
             owner,
         } = self.access;
         let (replaced, directory) = self.root.metadata(name)?;
+        if replaced.as_ref().is_some_and(std::fs::Metadata::is_symlink) {
+            self.notes.insert(format!(
+                "replacing the link {}; its target is unchanged",
+                escape(name)
+            ));
+        }
         let replaced = replaced.filter(std::fs::Metadata::is_file);
         let owner = replaced.as_ref().map_or(owner.or(self.operator), |_| owner);
         self.replaces_contents |= replaced.is_some() && !has_same_contents;
@@ -240,7 +280,12 @@ impl Mirror {
                 {
                     self.notes.insert(NOW_PRIVATE.to_owned());
                 }
-                if !owner.inherit(file, replaced.as_ref(), &directory)? {
+                if !owner.inherit(
+                    file,
+                    if keeps_mode { 0o660 } else { mode },
+                    replaced.as_ref(),
+                    &directory,
+                )? {
                     self.notes.insert(NOT_INHERITED.to_owned());
                 }
                 if keeps_mode {

@@ -4,8 +4,12 @@ pub(super) mod encode;
 mod files;
 mod mirror;
 pub(crate) mod offline;
+mod records;
 mod reload;
+mod staged;
+mod template;
 mod tree;
+mod watcher;
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Write};
@@ -15,34 +19,59 @@ use std::path::Path;
 
 use bytes::Bytes;
 use clap::ValueEnum as _;
-use hstore_client::{KeyRange, KeyValue};
+use hstore_client::KeyRange;
 
-use self::encode::Encoder;
+use self::records::Records;
+use self::template::Template;
 use crate::args::{Export, ExportFormat};
 use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
 use crate::input::blocking;
 use crate::ownership::NOT_INHERITED;
-use crate::render::{self, Escaping, View};
+use crate::render::{self, Escaping};
 use crate::report::Data;
 use crate::run::progress::Progress;
+use crate::run::reconcile::Link;
+use crate::run::selection::Selection;
 use crate::run::{Context, output, past};
-use crate::text;
 
 /// Owner-only, because the file holds the values of all keys.
 const MODE: u32 = 0o600;
 
 pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failure> {
-    let prefix = match &args.prefix {
-        Some(prefix) => context.input.bytes(prefix)?,
-        None => Bytes::new(),
-    };
-    if args.dir.is_some() || args.follow.watch || args.file.as_deref().is_some_and(files::has_state)
-    {
-        return files::run(context, args, prefix).await;
+    let selection = Selection::parse(context, args.prefixes().map_err(Failure::usage)?)?;
+    if selection.0.len() > 1 {
+        selection.require_separators(context)?;
+        if args.template.is_none() {
+            return Err(Failure::usage(
+                "several prefixes need --template; otherwise, export each one by itself",
+            ));
+        }
     }
+    let [source, target] = [&args.template, &args.file].map(|it| it.as_ref()?.canonicalize().ok());
+    if source.is_some() && source == target {
+        return Err(Failure::usage(
+            "--file would replace the template; choose another name",
+        ));
+    }
+    let template = args.template.as_deref().map(Template::open).transpose()?;
+    let has_state = |file| template.is_some() || args.check.is_some() || files::has_state(file);
+    if args.dir.is_some() || args.follow.watch || args.file.as_deref().is_some_and(has_state) {
+        return files::run(context, args, selection, template).await;
+    }
+    let Some(template) = template else {
+        return stream(context, args, selection.first()).await;
+    };
     let read = past::read_options(context, args.consistency).await?;
-    let keys = KeyRange::prefix(&prefix);
+    let mut link = Link::new(context, &KeyRange::prefix(selection.first()), None);
+    let rendered = template.render(args, &selection, &mut link, read).await?;
+    write(None, &rendered.bytes).map(|()| Data::Nothing)
+}
+
+/// Writes the pairs to standard output or a file, a page at a time.
+async fn stream(context: &Context, args: &Export, prefix: &Bytes) -> Result<Data, Failure> {
+    let read = past::read_options(context, args.consistency).await?;
+    let keys = KeyRange::prefix(prefix);
     let mut file = match args.file.clone() {
         // Opening a named pipe blocks until it has a reader.
         Some(path) => Some(blocking(move || AtomicFile::create(&path, MODE)).await?),
@@ -62,31 +91,28 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     }
     let mut progress = None;
     let mut revision = 0;
-    let mut records = Records::of_export(context, args, prefix.len());
+    let mut records = Records::of_export(context.view, args, prefix.len());
     while let Some(page) = pages.next().await? {
-        records.push(&page.pairs)?;
+        records.push_page(&context.client, &page.pairs).await?;
+        revision = page.revision.0;
+        if records.count == 0 {
+            continue;
+        }
         let is_unread = file
             .as_ref()
             .map_or(context.view.is_terminal, AtomicFile::is_atomic);
         records.flush(is_unread, |bytes| write(file.as_mut(), bytes))?;
-        revision = page.revision.0;
         progress
             .get_or_insert_with(|| Progress::count(context.progress, page.count, "pairs"))
             .set_position(records.count);
     }
-    let Records {
-        encoder,
-        count: pairs,
-        leased,
-        ..
-    } = records;
-    if let Some(warning) = encoder.warning() {
-        render::note(context.view.format, &warning);
+    let pairs = records.count;
+    if pairs == 0 {
+        refuse_empty(args)?;
     }
-    write(file.as_mut(), &encoder.finish())?;
-    if leased > 0 && !args.skip_leased {
-        render::note(context.view.format, &leased_note(leased));
-    }
+    let notes = records.notes();
+    write(file.as_mut(), &records.encoder.finish())?;
+    notes.for_each(|note| render::note(context.view.format, &note));
     let Some(file) = file else {
         return Ok(Data::Nothing);
     };
@@ -97,87 +123,15 @@ pub(super) async fn run(context: &Context, args: &Export) -> Result<Data, Failur
     Ok(Data::Exported { pairs, revision })
 }
 
-/// Encodes the pairs that the arguments select.
-struct Records {
-    view: View,
-    encoder: Encoder,
-    stripped_len: usize,
-    skip_leased: bool,
-    /// Whether the output follows the keys, so that one with a lease does not outlive it.
-    is_live: bool,
-    /// The number of encoded pairs.
-    count: u64,
-    /// The number of pairs that have a lease, whether they were encoded or not.
-    leased: u64,
-}
-
-impl Records {
-    fn new(view: View, format: ExportFormat, stripped_len: usize, skip_leased: bool) -> Records {
-        Records {
-            view,
-            encoder: Encoder::new(format),
-            stripped_len,
-            skip_leased,
-            is_live: false,
-            count: 0,
-            leased: 0,
-        }
+/// A mistyped prefix must not replace the previous export.
+fn refuse_empty(args: &Export) -> Result<(), Failure> {
+    let existing = args.file.as_ref().and_then(|it| it.metadata().ok());
+    if args.allow_empty || existing.is_none_or(|it| !it.is_file() || it.len() == 0) {
+        return Ok(());
     }
-
-    fn of_export(context: &Context, args: &Export, prefix_len: usize) -> Records {
-        let stripped_len = if args.strip_prefix { prefix_len } else { 0 };
-        let format = choose_format(args.file.as_deref(), args.format);
-        Records {
-            is_live: args.follow.watch,
-            ..Records::new(context.view, format, stripped_len, args.skip_leased)
-        }
-    }
-
-    fn push(&mut self, pairs: &[KeyValue]) -> Result<(), Failure> {
-        for pair in pairs {
-            let key = pair.key.get(self.stripped_len..).unwrap_or_default();
-            let is_folder = pair.key.ends_with(b"/") && pair.value.is_empty();
-            if is_folder && !self.encoder.holds_folder(key) || is_lock(pair) && !self.is_live {
-                continue;
-            }
-            self.leased += u64::from(pair.lease != 0);
-            if pair.lease != 0 && self.skip_leased {
-                continue;
-            }
-            self.count += 1;
-            self.encoder.push(key, &pair.value).map_err(|reason| {
-                let key = text::excerpt(&self.view.text(&pair.key), 100);
-                Failure::Usage(format!("cannot export the key {key}: {reason}"))
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Writes the output so far. It ends within a record, unless no program can read it yet.
-    fn flush(
-        &mut self,
-        is_unread: bool,
-        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        if is_unread {
-            return write(&self.encoder.take());
-        }
-        self.encoder.drain(write)
-    }
-}
-
-/// A lock or an election has one key for each contender, named after its lease. A permanent copy
-/// would block it forever.
-fn is_lock(pair: &KeyValue) -> bool {
-    pair.lease != 0 && pair.key.ends_with(format!("/{:x}", pair.lease).as_bytes())
-}
-
-fn leased_note(leased: u64) -> String {
-    format!(
-        "the export has {} with a lease; once imported, such a key never expires. --skip-leased \
-         leaves them out",
-        text::count(leased, "key")
-    )
+    Err(Failure::usage(
+        "there are no keys to export, so the file is kept; correct the prefix, or pass --allow-empty",
+    ))
 }
 
 /// A shell or a spreadsheet would evaluate JSON in a file that has the name of its own format.

@@ -13,7 +13,8 @@ use hstore_core::error::CodedError;
 use hstore_core::record::Record;
 use hstore_term::CommandError;
 
-use super::{MODE, Records, choose_format, extension_note, leased_note, mode, write};
+use super::records::{Leased, Records};
+use super::{MODE, choose_format, extension_note, mode, write};
 use crate::args::ExportFormat;
 use crate::atomic_file::AtomicFile;
 use crate::failure::Failure;
@@ -117,7 +118,11 @@ impl<'a> ExportWriter<'a> {
                 View::default(),
                 choose_format(options.file.as_deref(), options.format),
                 stripped_len,
-                options.skip_leased,
+                if options.skip_leased {
+                    Leased::Skipped
+                } else {
+                    Leased::WithoutTtl
+                },
             ),
             destination,
             notes,
@@ -161,7 +166,7 @@ impl<'a> ExportWriter<'a> {
     /// Completes the output. Returns the notes for the user.
     pub fn finish(mut self) -> Result<Vec<String>, ExportStop> {
         let options = self.options;
-        self.notes.extend(self.records.encoder.warning());
+        self.notes.extend(self.records.notes());
         self.notes
             .extend(extension_note(options.file.as_deref(), options.format));
         match self.records.leased {
@@ -171,7 +176,10 @@ impl<'a> ExportWriter<'a> {
                  keys, pass --skip-leased=false",
                 text::count(leased, "key")
             )),
-            leased => self.notes.push(leased_note(leased)),
+            leased => self.notes.push(format!(
+                "the export has {} with a lease; once imported, such a key never expires",
+                text::count(leased, "key")
+            )),
         }
         self.destination.write(&self.records.encoder.finish())?;
         if let Some(file) = self.destination.file {

@@ -2,13 +2,12 @@
 //!
 //! Invariant: after the files have changed, the command is repeated until it has succeeded.
 
-use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_client::Revision;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::args::ExportWatch;
 use crate::failure::Failure;
@@ -19,6 +18,8 @@ use crate::run::signals::Signals;
 
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_mins(1);
+/// When a command that still runs is first reported. After that, it is every `DELAY_MAX`.
+const SLOW_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct Reload<'a> {
     context: &'a Context,
@@ -79,17 +80,15 @@ impl<'a> Reload<'a> {
             may_leave_processes: true,
             runs_alone: false,
         };
-        let limit = self.args.reload_timeout;
+        let limit = self.args.reload_timeout.unwrap_or(Duration::MAX);
+        let reporting = report_delay(self.context, self.revision);
         let expiry = async {
-            let Some(limit) = limit else {
-                return pending().await;
-            };
-            sleep(limit).await;
+            let _elapsed = timeout(limit, reporting).await;
             Failure::Timeout(format!("the command did not end within {limit:?}"))
         };
         self.due = None;
         match supervise(job, &mut self.signals, expiry).await {
-            _ if self.signals.has_received => return Err(Failure::interrupted("")),
+            _ if self.signals.last.is_some() => return Err(Failure::interrupted("")),
             Err(failure @ Failure::Spawn { .. }) if !self.has_run => return Err(failure),
             Err(failure) => {
                 let revision = self.revision;
@@ -103,5 +102,20 @@ impl<'a> Reload<'a> {
         }
         self.has_run = true;
         Ok(())
+    }
+}
+
+/// Says periodically that the command is holding up the updates. Never returns.
+async fn report_delay(context: &Context, revision: Revision) {
+    let start = Instant::now();
+    sleep(SLOW_TIME).await;
+    loop {
+        let note = format!(
+            "rev {revision}: the command has run for {} s, and no file is updated until it ends; \
+             --reload-timeout sets a limit",
+            start.elapsed().as_secs()
+        );
+        render::note(context.view.format, &note);
+        sleep(DELAY_MAX).await;
     }
 }

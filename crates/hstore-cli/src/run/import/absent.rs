@@ -60,9 +60,10 @@ fn changes<'a>(client: &'a Client, input: &'a Sorted, base: Revision) -> Differe
     };
     let batches = stream::iter(input.keys().cloned()).chunks(LOOKUP_KEYS_MAX);
     let exists = batches.map(look_up).buffered(LOOKUPS_MAX).try_flatten();
-    let change = |(exists, pair): (Result<bool, Failure>, Result<KeyValue, Failure>)| {
+    let change = move |(exists, pair): (Result<bool, Failure>, Result<KeyValue, Failure>)| {
         let pair = pair?;
         Ok(Difference {
+            ttl: input.ttl(&pair.key),
             skip: exists?.then_some(Skip::Exists),
             ..Difference::new(pair.key.clone(), None, Some(pair))
         })

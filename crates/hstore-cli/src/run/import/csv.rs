@@ -7,9 +7,9 @@ use bytes::Bytes;
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
 use super::fields::{self, Part, Role};
-use super::sink::{Sink, excerpt};
+use super::sink::{Expiry, Sink, excerpt, utf8};
 use super::source::{RECORD_BYTES_MAX, Source, Stop, is_fence, too_long, trim};
-use crate::args::{Import, ImportFormat};
+use crate::args::{Import, ImportFormat, Risk};
 
 const SEPARATORS: [u8; 4] = *b"\t;,|";
 /// Maximum number of non-blank lines before the header.
@@ -119,6 +119,7 @@ pub(super) fn read(
             None => table = Some(Table::new(&cells, sink.args)),
             Some(table) if table.skips(sink, line, &cells) => {}
             Some(table) => {
+                sink.expiry = Expiry::Never;
                 let pair = table.pair(sink, line, &cells);
                 sink.record(line, pair)?;
             }
@@ -226,9 +227,7 @@ struct Column {
 /// Names the columns up to the last named one. Only the closest matches keep their roles.
 fn columns(header: &[Cell], args: &Import) -> Vec<Column> {
     let column = |cell: &Cell| {
-        let legacy = || hstore_term::decode::from_windows_1252(&cell.bytes).unwrap_or_default();
-        let name = str::from_utf8(&cell.bytes).map_or_else(|_| legacy(), Into::into);
-        let name = name.trim().to_owned();
+        let name = String::from_utf8_lossy(&cell.bytes).trim().to_owned();
         let role = Role::of(&name, args);
         Column { name, role }
     };
@@ -272,6 +271,11 @@ impl Table {
         let names = self.columns.iter().map(|column| column.name.as_bytes());
         let is_comment = first.starts_with(b"#") || is_fence(first);
         let kind = if is_comment && !cells[0].is_quoted && filled.next().is_none() {
+            if cells.len() > 1 && first.len() > 1 && !first.iter().any(u8::is_ascii_whitespace) {
+                sink.refuse(line, Risk::Ambiguous, || {
+                    "the row is a comment, or a key with an empty value; quote the key".to_owned()
+                });
+            }
             "comment"
         } else if !sink.args.no_header && texts.take(names.len()).eq(names) {
             "repeated header"
@@ -300,9 +304,9 @@ impl Table {
             match trim(&cell.bytes) {
                 text if text.is_empty() || column.role.is_some() => {}
                 text if column.name.is_empty() => {
-                    fields::ignore(sink, line, &format!("column {number}"), text);
+                    fields::other(sink, line, &key, &format!("column {number}"), text);
                 }
-                text => fields::ignore(sink, line, &column.name, text),
+                text => fields::other(sink, line, &key, &column.name, text),
             }
         }
         if value.is_empty() {
@@ -350,9 +354,9 @@ impl Table {
                 self.columns.len()
             )
         })?;
-        let whole = sink.text(line, &cell.bytes)?;
+        let whole = utf8(&cell.bytes);
         let is_trimmed = !cell.is_quoted && (self.is_padded || part == Part::Key);
-        let text = if is_trimmed { whole.trim() } else { &whole };
+        let text = if is_trimmed { whole.trim() } else { whole };
         if text != whole {
             sink.warn(
                 line,
@@ -363,10 +367,12 @@ impl Table {
                 format!("the spaces around {} are kept", subject())
             });
         }
-        if is_spreadsheet_notation(text) {
-            sink.warn_about(line, "notation", || {
+        // `export` quotes every cell, and a spreadsheet only those that need it.
+        if is_spreadsheet_notation(text) && (!cell.is_quoted || text.starts_with('=')) {
+            sink.refuse(line, Risk::Spreadsheet, || {
                 format!(
-                    "{} is stored as written, but a spreadsheet may have changed it",
+                    "a spreadsheet seems to have rounded or evaluated {}; enter it again in a \
+                     cell that is formatted as text",
                     subject()
                 )
             });

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::sink::{Item, Sink};
+use super::sink::{Item, Prefixes, Sink};
 use super::source::Stop;
 use crate::args::Import;
 use crate::failure::Failure;
 use crate::input::read_bounded;
 
-pub(super) fn read(args: &Import, prefix: &[u8], emit: &mut dyn FnMut(Item) -> bool) {
+pub(super) fn read(args: &Import, prefixes: &Prefixes, emit: &mut dyn FnMut(Item) -> bool) {
     let position = Cell::new(0);
-    let mut sink = Sink::new(args, prefix, &position, emit);
+    let mut sink = Sink::new(args, prefixes, &position, emit);
     let mut count = 0;
     sink.format("directory");
     let result = args.file.canonicalize().map_err(Stop::Io).and_then(|root| {

@@ -1,12 +1,12 @@
 //! `.env` files: `NAME=value` lines, with the quoting that shells and dotenv libraries share.
-//! Where those tools disagree, the interpretation is reported as a warning.
+//! Where those tools disagree, the interpretation is reported, or the line is refused.
 
 use bytes::Bytes;
 
 use super::reader::extension;
-use super::sink::{Sink, excerpt};
+use super::sink::{Sink, excerpt, utf8};
 use super::source::{RECORD_BYTES_MAX, Source, Stop, is_comment, too_long, trim};
-use crate::args::{Import, ImportFormat};
+use crate::args::{Import, ImportFormat, Risk};
 
 pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
     sink.format(".env");
@@ -23,9 +23,11 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
         if !is_comment(trim(entry)) {
             let pair = pair(sink, line, entry);
             sink.record(line, pair)?;
-        } else if entry.starts_with(b"//") && entry.contains(&b'=') {
-            let message = "`//` is read as a comment; for an .npmrc file, pass --dialect npm";
-            sink.warn(line, message);
+        } else if entry.starts_with(b"//") && memchr::memmem::find(entry, b"/:").is_some() {
+            sink.refuse(line, Risk::Ambiguous, || {
+                "the line would be skipped as a comment; for an .npmrc file, use --dialect npm"
+                    .to_owned()
+            });
         }
     }
     Ok(())
@@ -123,8 +125,8 @@ fn pair(sink: &mut Sink<'_>, line: u64, entry: &[u8]) -> Result<(Bytes, Bytes), 
         let message = "`NAME: value` is read as NAME=value; for YAML, pass --format yaml";
         sink.warn(line, message);
     }
-    let name = sink.text(line, name)?.into_owned();
-    let rest = sink.text(line, rest)?;
+    let name = utf8(name).to_owned();
+    let rest = utf8(rest);
     let written = rest.trim_ascii();
     let is_quoted = written.starts_with(['"', '\'']) || is_in_backticks(written.as_bytes());
     if is_quoted && written.starts_with('`') {
@@ -195,6 +197,14 @@ fn unescape(sink: &mut Sink<'_>, line: u64, text: &str) -> String {
                     'r' => '\r',
                     _ => '\t',
                 });
+            }
+            Some('\n') => {
+                sink.refuse(line, Risk::Ambiguous, || {
+                    "a shell removes a backslash at the end of a line, and dotenv libraries keep \
+                     it; join the lines"
+                        .to_owned()
+                });
+                value.push_str("\\\n");
             }
             other => value.extend(std::iter::once('\\').chain(other)),
         }

@@ -1,9 +1,14 @@
 //! Finds the key and the value among the named fields of a JSON record or a CSV row.
 
-use bytes::Bytes;
+use std::time::Duration;
 
-use super::sink::{Sink, excerpt};
-use crate::args::Import;
+use bytes::Bytes;
+use hstore_core::concurrency::is_contender;
+use hstore_core::limits::LEASE_TTL_MAX_S;
+
+use super::sink::{Expiry, Sink, excerpt, utf8};
+use crate::args::{Import, Risk};
+use crate::jsonl::{TEXT_FIELD, TTL_FIELD};
 use crate::text::from_base64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,28 +89,41 @@ pub(super) fn normalize(name: &str) -> String {
     letters.map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Warns that a field with a non-empty value is not stored.
-pub(super) fn ignore(sink: &mut Sink<'_>, line: u64, name: &str, value: &[u8]) {
-    match normalize(name).as_str() {
-        "ttl" | "lease" | "flags" | "lockindex" if value == b"0" => {}
+/// Handles a field of the record of `key` that is neither its key nor its value, and is not empty.
+pub(super) fn other(sink: &mut Sink<'_>, line: u64, key: &[u8], name: &str, value: &[u8]) {
+    let number = || utf8(value).trim_matches('"').parse::<i64>().ok();
+    let normalized = normalize(name);
+    let is_expiry =
+        matches!(&*normalized, "ttl" | "lease" | "session") || normalized.starts_with("expir");
+    match &*normalized {
+        _ if name == TEXT_FIELD => {}
+        "ttl" | "lease" | "flags" | "lockindex" if number() == Some(0) => {}
+        _ if sink.args.skip_leased && (is_expiry || name == TTL_FIELD) => sink.expiry = Expiry::Skipped,
+        _ if name == TTL_FIELD => match number().filter(|it| (1..=LEASE_TTL_MAX_S).contains(it)) {
+            Some(seconds) => sink.expiry = Expiry::After(Duration::from_secs(seconds.unsigned_abs())),
+            None => sink.stop(line, || format!("`{TTL_FIELD}` must be a positive number of seconds")),
+        },
+        "lease" if number().is_some_and(|lease| is_contender(key, lease)) => {
+            sink.warn(line, "skipped the key of a lock, which a copy would block forever");
+            sink.expiry = Expiry::Skipped;
+        }
         "revision" | "createrevision" | "modrevision" | "createindex" | "modifyindex" => {
             sink.warn(
                 line,
                 "revisions are not imported; the cluster assigns new ones",
             );
         }
-        normalized => {
-            let is_expiry = matches!(normalized, "ttl" | "lease" | "session")
-                || normalized.starts_with("expir");
-            let effect = if is_expiry {
-                ", so the key will not expire"
-            } else {
-                ""
-            };
-            let name = excerpt(name);
-            sink.warn_about(line, &name, || {
-                format!("the field {name} is not imported{effect}")
-            });
-        }
+        _ if is_expiry => sink.refuse(line, Risk::NoExpiry, || {
+            format!(
+                "{} has the field {}, but would never expire; leave out such keys with --skip-leased",
+                excerpt(key),
+                excerpt(name)
+            )
+        }),
+        // The user has chosen the fields.
+        _ if sink.args.key_column.is_some() && sink.args.value_column.is_some() => {}
+        _ => sink.refuse(line, Risk::ExtraFields, || {
+            format!("the field {} would not be imported; remove it", excerpt(name))
+        }),
     }
 }

@@ -1,7 +1,8 @@
 //! The lines of a configuration file as text, whatever its encoding and line ends.
 
-use super::sink::Sink;
+use super::sink::{Sink, utf8};
 use super::source::{RECORD_BYTES_MAX, Source, Stop, is_fence, too_long};
+use crate::args::Risk;
 
 #[derive(Default)]
 pub(super) struct Lines {
@@ -31,31 +32,23 @@ impl Lines {
             self.is_fenced = line == 1;
             return Ok(Some(String::new()));
         }
-        // The YAML parser would take it for the end of the input.
-        if memchr::memchr(0, bytes).is_some() {
-            return Err(Stop::at(
-                line,
-                "the text has a zero byte; remove it, or pass --encoding",
-            ));
-        }
-        let text = sink
-            .text(line, bytes)
-            .map_err(|reason| Stop::at(line, reason))?;
-        // Text copied from a web page looks right, but has another structure.
-        if !text.is_ascii()
-            && (text.trim_ascii_start().starts_with('\u{a0}')
-                || [":\u{a0}", "=\u{a0}", "\u{a0}="]
-                    .iter()
-                    .any(|pair| text.contains(pair)))
-        {
-            sink.warn(
-                line,
-                "the line has a no-break space; retype it if a plain space is meant",
-            );
+        let text = utf8(bytes);
+        if !text.is_ascii() && has_no_break_space(text) {
+            sink.refuse(line, Risk::Ambiguous, || {
+                "a no-break space becomes part of a name or a value; retype it".to_owned()
+            });
         }
         // Concatenated files leave byte order marks.
         Ok(Some(text.trim_start_matches('\u{feff}').to_owned()))
     }
+}
+
+/// Text that was copied from a web page looks right, but has another structure.
+fn has_no_break_space(line: &str) -> bool {
+    let line = line.trim_ascii_start();
+    let (name, value) = line.split_once([':', '=']).unwrap_or_default();
+    let is_beside = name.ends_with('\u{a0}') || value.starts_with('\u{a0}');
+    line.starts_with('\u{a0}') || is_beside && !line.starts_with(['#', ';', '!'])
 }
 
 /// Returns the lengths of the first line and of its end. CR CR LF is CRLF that was converted twice.

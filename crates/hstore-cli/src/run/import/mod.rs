@@ -1,6 +1,7 @@
 //! `import`: stores key-value pairs from a file or a directory in concurrent batches.
 //!
 //! Invariants:
+//! - Nothing is stored from a file or a directory before all of it has been checked.
 //! - Pairs with the same key are stored in input order. They never share a batch and are never in
 //!   flight together.
 //! - Every processed record is counted exactly once: as stored, failed or unknown.
@@ -16,6 +17,7 @@ mod fields;
 mod ini;
 mod json;
 mod lines;
+mod origin;
 mod preview;
 mod properties;
 mod reader;
@@ -31,20 +33,19 @@ mod tree;
 mod yaml;
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hstore_client::{Client, Error, ErrorCode};
+use hstore_client::{Client, ErrorCode};
 use hstore_term::output::eprint_line;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::sink::{Batch, Item};
+use self::origin::Origin;
+use self::sink::{Batch, Item, Prefixes};
 use self::store::{BatchOutcome, store};
 use crate::args::{Format, Import};
 use crate::failure::Failure;
@@ -69,28 +70,24 @@ const READER_STACK_BYTES: usize = 32 * 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failure> {
-    let (source, size) = open(context, args)?;
+    let (origin, size) = Origin::open(context, args)?;
     let client = context
         .client
         .clone()
         .with_timeout(context.timeout.unwrap_or(TIMEOUT))
         .wait_for_ready();
-    let prefix = context
-        .input
-        .bytes(args.prefix.as_deref().unwrap_or_default())?;
+    let bytes = |arg: Option<&OsStr>| context.input.bytes(arg.unwrap_or_default());
+    let prefix = bytes(args.prefix.as_deref())?;
+    let prefixes = Prefixes {
+        added: prefix.clone(),
+        stripped: bytes(args.strip_prefix.as_deref())?,
+    };
     let reader_args = args.clone();
-    let reader_prefix = prefix.clone();
     let (sender, items) = mpsc::channel(READ_AHEAD);
     let reader = std::thread::Builder::new()
         .name("import-reader".to_owned())
         .stack_size(READER_STACK_BYTES)
-        .spawn(move || {
-            let mut emit = |item| sender.blocking_send(item).is_ok();
-            match source {
-                Some(source) => reader::read(source, &reader_args, &reader_prefix, &mut emit),
-                None => directory::read(&reader_args, &reader_prefix, &mut emit),
-            }
-        })
+        .spawn(move || origin.read(&reader_args, &prefixes, &sender))
         .map_err(|error| Failure::io("reader thread", error))?;
     if args.sync {
         return sync::run(context, args, &prefix, items, reader).await;
@@ -130,34 +127,6 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
         Ok(_) if args.dry_run && context.view.format == Format::Raw => Ok(Data::Nothing),
         result => result,
     }
-}
-
-type Stream = Box<dyn Read + Send>;
-
-/// Returns the input, unless it is a directory, and its size if that is known.
-fn open(context: &Context, args: &Import) -> Result<(Option<Stream>, Option<u64>), Failure> {
-    let path = &args.file;
-    if path == Path::new("-") {
-        context.input.require_stdin("specify a file")?;
-        return Ok((Some(Box::new(io::stdin())), None));
-    }
-    let failure = |error| Failure::file(path, error);
-    let file = File::open(path).map_err(failure)?;
-    let metadata = file.metadata().map_err(failure)?;
-    if metadata.is_dir() {
-        if args.prefix.is_none() || args.format.is_some() || args.flatten || args.encoding.is_some()
-        {
-            return Err(failure(io::Error::other(
-                "is a directory; to store each file unchanged as one key, pass --prefix and no \
-                 format options",
-            )));
-        }
-        return Ok((None, None));
-    }
-    Ok((
-        Some(Box::new(file)),
-        metadata.is_file().then_some(metadata.len()),
-    ))
 }
 
 struct Importer {
@@ -229,6 +198,7 @@ impl Importer {
                 None => return Some(batch),
             },
             Item::Format(name) => self.report.format = name,
+            Item::Unterminated => {}
             Item::Warning(warning) => self.report.warnings.push(warning),
             Item::Invalid { line, reason } => {
                 self.report
@@ -304,11 +274,12 @@ impl Importer {
     }
 
     /// Aborts the import after a permanently failed line, unless `--skip-failed` is set.
-    fn fail(&mut self, error: Option<Error>) {
+    fn fail(&mut self, error: Option<Failure>) {
         if !self.skip_failed && self.fatal.is_none() {
             self.report.can_skip = true;
             let reason = self.report.first_failure.clone().unwrap_or_default();
-            self.fatal = Some(error.map_or_else(|| Failure::Usage(reason), Failure::from));
+            self.fatal =
+                Some(error.unwrap_or(Failure::Usage(reason + "; fix it or pass --skip-failed")));
         }
     }
 
@@ -327,7 +298,9 @@ impl Importer {
         match self.fatal {
             None if report.failed + report.unknown == 0 => Ok(Data::Imported(report)),
             Some(failure @ Failure::Output(_)) => Err(failure),
-            Some(failure) if report.stored == 0 && report.unknown == 0 => Err(failure),
+            Some(failure) if report.is_dry_run || report.stored + report.unknown == 0 => {
+                Err(failure)
+            }
             fatal => Err(Failure::Partial {
                 summary: match fatal {
                     Some(cause @ Failure::Io { .. }) => format!("{cause}; {}", report.summary()),

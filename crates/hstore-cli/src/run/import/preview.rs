@@ -18,7 +18,7 @@ pub(super) fn print(format: Format, printed: u64, pairs: &[Pair]) -> io::Result<
     let mut text = Vec::new();
     for (index, pair) in (printed..).zip(pairs) {
         match format {
-            Format::Raw => jsonl::write(&mut text, &pair.key, &pair.value),
+            Format::Raw => jsonl::write(&mut text, &pair.key, &pair.value, pair.ttl),
             Format::Table if index < ROWS_MAX => {
                 writeln!(
                     text,

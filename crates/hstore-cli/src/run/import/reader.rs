@@ -2,13 +2,13 @@
 //! with requests.
 
 use std::cell::Cell;
-use std::io::{self, Read};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::Path;
 
-use hstore_term::decode::{self, Decoder};
+use hstore_term::decode::Decoder;
 
 use super::fields::Role;
-use super::sink::{Charset, Item, Sink};
+use super::sink::{Item, Prefixes, Sink};
 use super::source::{SAMPLE_BYTES, Source, Stop, is_comment, trim};
 use super::{csv, env, ini, json, properties, toml, yaml};
 use crate::args::{Import, ImportFormat};
@@ -57,17 +57,24 @@ enum Syntax {
 pub(super) fn read(
     input: impl Read,
     args: &Import,
-    prefix: &[u8],
+    prefixes: &Prefixes,
     emit: &mut dyn FnMut(Item) -> bool,
 ) {
     let position = Cell::new(0);
-    let counted = Counted {
+    let mut sink = Sink::new(args, prefixes, &position, emit);
+    let mut input = BufReader::new(Counted {
         input,
         position: &position,
+    });
+    let signature = match input.fill_buf() {
+        Ok(head) => SIGNATURES.iter().find(|it| head.starts_with(it.0)),
+        Err(error) => return sink.finish(1, Err(error.into())),
     };
-    let mut decoder = Decoder::with_encoding(counted, args.encoding);
+    if let Some((_, reason)) = signature {
+        return sink.finish(1, Err(Stop::at(1, *reason)));
+    }
+    let mut decoder = Decoder::with_encoding(input, args.encoding);
     let mut source = Source::new(&mut decoder);
-    let mut sink = Sink::new(args, prefix, &position, emit);
     let result = parse(&mut source, &mut sink);
     sink.finish(source.line, result);
 }
@@ -83,15 +90,21 @@ fn parse(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
         json::is_record_line(trim(first), args).then_some(())
     })?;
     let sample = source.ahead();
-    if args.encoding.is_some() || decode::has_utf8(sample) {
-        sink.charset = Charset::Utf8;
-    }
     let mut blanked = sample.to_vec();
     json::Comments::default().blank(&mut blanked, 0);
     let syntax = match detect(&blanked, source.is_complete(), args) {
         Ok(Syntax::JsonDocuments) if json::starts_document(trim(&blanked)) => Syntax::JsonDocuments,
         _other => detect(sample, source.is_complete(), args)?,
     };
+    let is_json = matches!(syntax, Syntax::JsonLines | Syntax::JsonDocuments);
+    // The output of a failed `export` is invalid in every format.
+    let is_export = [CSV_HEADER, ENV_HEADER, YAML_HEADER]
+        .iter()
+        .any(|it| sample.starts_with(it.as_bytes()));
+    if !is_json && !is_export {
+        sink.unterminated();
+    }
+    sink.allows_repeats = matches!(syntax, Syntax::Env | Syntax::Properties);
     source.newline = newline(sample);
     match syntax {
         Syntax::JsonLines => json::read_lines(source, sink),
@@ -118,12 +131,6 @@ fn detect(sample: &[u8], is_complete: bool, args: &Import) -> Result<Syntax, Sto
     let mut lines = lines.filter(|(_, text)| !is_comment(text));
     let (line, first) = lines.clone().next().unwrap_or((1, b""));
     let malformed = |reason: String| Stop::Malformed { line, reason };
-    if let Some((_, reason)) = SIGNATURES
-        .iter()
-        .find(|(start, _)| sample.starts_with(start))
-    {
-        return Err(malformed((*reason).to_owned()));
-    }
     // Any line may be the first valid one, because others can be skipped. Two records in a row
     // without a comma cannot be part of a document.
     let mut records = lines

@@ -1,16 +1,16 @@
 //! Collects parsed pairs into batches, and reports errors and warnings in input order.
 
-use std::borrow::Cow;
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hstore_term::decode;
 
 use super::source::Stop;
-use crate::args::Import;
+use crate::args::{Import, Risk};
 use crate::text;
 
 /// Well below the server's request limit of 1.5 MiB. A larger pair gets a batch of its own.
@@ -19,10 +19,8 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 const PAIR_OVERHEAD: usize = 32;
 /// Maximum number of distinct warnings. One more says that others were omitted.
 const WARNINGS_MAX: usize = 32;
-/// The number of keys remembered to detect duplicates. Their hashes take 4.5 MiB.
+/// The number of keys remembered to detect duplicates. Their hashes take 8.5 MiB.
 pub(super) const KEYS_MAX: usize = 400_000;
-/// The number of repeated keys that are named. The others are counted.
-const REPEATS_MAX: u64 = 10;
 /// Maximum length of input quoted in a message.
 const EXCERPT_BYTES_MAX: usize = 60;
 
@@ -32,6 +30,8 @@ pub(super) struct Pair {
     pub(super) line: u64,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
+    /// The TTL of the key, if the import creates it.
+    pub(super) ttl: Option<Duration>,
 }
 
 impl Pair {
@@ -63,6 +63,8 @@ impl Batch {
 pub(super) enum Item {
     /// The name of the input's format.
     Format(&'static str),
+    /// The input would be valid even if it were cut off between two records.
+    Unterminated,
     Batch(Batch),
     Warning(String),
     /// A record is invalid, and can be skipped.
@@ -82,32 +84,50 @@ pub(super) enum Item {
     },
 }
 
-/// What the non-ASCII text so far says about an input without a declared encoding.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Charset {
-    Unknown,
-    Utf8,
-    Windows1252,
+/// What is added to and removed from the start of each key.
+#[derive(Clone, Default)]
+pub(super) struct Prefixes {
+    pub(super) added: Bytes,
+    pub(super) stripped: Bytes,
 }
 
-/// Invariant: nothing that starts before `--from-line` is emitted.
+/// What the other fields of a record say about the lifetime of its key.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Expiry {
+    #[default]
+    Never,
+    After(Duration),
+    /// The record is left out.
+    Skipped,
+}
+
+/// Invariants:
+/// - Nothing that starts before `--from-line` is emitted.
+/// - No pair is added after a refusal.
 pub(super) struct Sink<'a> {
     pub(super) args: &'a Import,
-    pub(super) charset: Charset,
+    /// Whether the format defines that the last value of a key wins.
+    pub(super) allows_repeats: bool,
+    /// The lifetime of the pairs of the current record.
+    pub(super) expiry: Expiry,
     /// Returns false once the importer has stopped.
     emit: &'a mut dyn FnMut(Item) -> bool,
     position: &'a Cell<u64>,
-    prefix: &'a [u8],
+    prefixes: &'a Prefixes,
     has_records: bool,
+    has_values: bool,
+    /// The line of the first record of etcd that has no value.
+    valueless: Option<u64>,
     /// The line and the key of the first null, and the number of nulls.
     nulls: Option<(u64, String, u64)>,
-    repeats: u64,
+    /// The line and the reason of the first refusal.
+    refusal: Option<(u64, String)>,
     batch: Batch,
     batch_keys: BTreeSet<Bytes>,
     /// The topics of the warnings so far, at most `WARNINGS_MAX + 1`.
     warned: BTreeSet<String>,
-    /// The hashes of the first `KEYS_MAX` keys.
-    hashes: HashSet<u64>,
+    /// The hashes of the first `KEYS_MAX` keys, with those of their values.
+    hashes: HashMap<u64, u64>,
     /// The previous key, as long as the keys ascend and therefore cannot repeat.
     ascending: Option<Bytes>,
 }
@@ -115,29 +135,36 @@ pub(super) struct Sink<'a> {
 impl<'a> Sink<'a> {
     pub(super) fn new(
         args: &'a Import,
-        prefix: &'a [u8],
+        prefixes: &'a Prefixes,
         position: &'a Cell<u64>,
         emit: &'a mut dyn FnMut(Item) -> bool,
     ) -> Sink<'a> {
         Sink {
             args,
-            charset: Charset::Unknown,
+            allows_repeats: false,
+            expiry: Expiry::Never,
             emit,
             position,
-            prefix,
+            prefixes,
             has_records: false,
+            has_values: false,
+            valueless: None,
             nulls: None,
-            repeats: 0,
+            refusal: None,
             batch: Batch::default(),
             batch_keys: BTreeSet::new(),
             warned: BTreeSet::new(),
-            hashes: HashSet::new(),
+            hashes: HashMap::new(),
             ascending: Some(Bytes::new()),
         }
     }
 
     pub(super) fn format(&mut self, name: &'static str) {
         (self.emit)(Item::Format(name));
+    }
+
+    pub(super) fn unterminated(&mut self) {
+        (self.emit)(Item::Unterminated);
     }
 
     /// Adds the pair of a record, or reports why it has none.
@@ -150,19 +177,62 @@ impl<'a> Sink<'a> {
             return Ok(());
         }
         self.has_records = true;
+        self.check_refusal()?;
+        let ttl = match self.expiry {
+            Expiry::Never => None,
+            Expiry::After(ttl) => Some(ttl),
+            Expiry::Skipped => return Ok(()),
+        };
+        let Prefixes { added, stripped } = self.prefixes;
         let reason = match parsed {
-            Ok((key, value)) if !key.is_empty() => {
-                let key = match self.prefix {
-                    [] => key,
-                    prefix => [prefix, &key].concat().into(),
-                };
-                return self.add(Pair { line, key, value });
+            Ok((key, _)) if !key.starts_with(stripped) => {
+                format!(
+                    "the key {} lacks the prefix of --strip-prefix",
+                    excerpt(key)
+                )
             }
+            Ok((key, value)) if key.len() > stripped.len() => {
+                let key = match &added[..] {
+                    [] => key.slice(stripped.len()..),
+                    added => [added, &key[stripped.len()..]].concat().into(),
+                };
+                return self.add(Pair {
+                    line,
+                    key,
+                    value,
+                    ttl,
+                });
+            }
+            // The folder of the prefix itself, as in Consul.
+            Ok((key, value)) if key.ends_with(b"/") && value.is_empty() => return Ok(()),
             Ok(_) => "the key is empty".to_owned(),
             Err(reason) => reason,
         };
         self.flush(line)?;
         self.send(Item::Invalid { line, reason })
+    }
+
+    /// Ends the input before the current record, unless the user has accepted the risk. `reason`
+    /// gives the cause, and a remedy after a semicolon.
+    pub(super) fn refuse(&mut self, line: u64, risk: Risk, reason: impl FnOnce() -> String) {
+        if !self.args.accept.contains(&risk) {
+            self.stop(line, || format!("{}, or pass {}", reason(), risk.option()));
+        }
+    }
+
+    /// Ends the input before the current record.
+    pub(super) fn stop(&mut self, line: u64, reason: impl FnOnce() -> String) {
+        if line >= self.args.from_line {
+            self.refusal.get_or_insert_with(|| (line, reason()));
+        }
+    }
+
+    /// Notes a record of etcd without a value. etcd omits an empty value too, so only a first batch
+    /// without any value shows that the keys alone were read.
+    pub(super) fn valueless(&mut self, line: u64) {
+        if line >= self.args.from_line {
+            self.valueless.get_or_insert(line);
+        }
     }
 
     /// Skips a key whose value is null. Storing an empty value could overwrite a real one.
@@ -192,29 +262,6 @@ impl<'a> Sink<'a> {
         (self.emit)(Item::Warning(format!("line {line}: {message}")));
     }
 
-    /// Converts part of a record to text. Windows-1252 is assumed until UTF-8 has been seen.
-    pub(super) fn text<'b>(&mut self, line: u64, bytes: &'b [u8]) -> Result<Cow<'b, str>, String> {
-        if let Ok(text) = str::from_utf8(bytes) {
-            if self.charset != Charset::Utf8 && !text.is_ascii() {
-                if self.charset == Charset::Windows1252 {
-                    let message = "this line is UTF-8, so earlier lines may be damaged rather than \
-                                   Windows-1252";
-                    self.warn(line, message);
-                }
-                self.charset = Charset::Utf8;
-            }
-            return Ok(text.into());
-        }
-        let text = decode::from_windows_1252(bytes).filter(|_| self.charset != Charset::Utf8);
-        let text =
-            text.ok_or("the text is not valid UTF-8; save it as UTF-8, or pass --encoding")?;
-        self.charset = Charset::Windows1252;
-        let message = "the text is not UTF-8, so it is read as Windows-1252; check the result with \
-                       --dry-run, and if it is wrong, pass --encoding";
-        self.warn(line, message);
-        Ok(text)
-    }
-
     /// Emits the last batch, and then the error that ended the input on `line`, if any.
     pub(super) fn finish(mut self, line: u64, result: Result<(), Stop>) {
         if matches!(result, Err(Stop::Closed)) {
@@ -233,10 +280,8 @@ impl<'a> Sink<'a> {
             );
             (self.emit)(Item::Warning(warning));
         }
-        if self.repeats > REPEATS_MAX {
-            let warning = format!("{} pairs in total repeat an earlier key", self.repeats);
-            (self.emit)(Item::Warning(warning));
-        }
+        let result = self.check_refusal().and(result);
+        let line = self.refusal.as_ref().map_or(line, |it| it.0.min(line));
         if result.is_ok() && !self.has_records {
             (self.emit)(Item::Warning("the input contains no pairs".to_owned()));
         }
@@ -247,7 +292,7 @@ impl<'a> Sink<'a> {
             Err(Stop::Io(error)) => match error.downcast::<decode::DecodeError>() {
                 Ok(error) => Item::Malformed {
                     line: error.line().max(line),
-                    reason: error.reason(),
+                    reason: error.reason() + ", or pass --encoding",
                 },
                 Err(error) => Item::ReadError { line, error },
             },
@@ -255,8 +300,15 @@ impl<'a> Sink<'a> {
         (self.emit)(item);
     }
 
+    fn check_refusal(&self) -> Result<(), Stop> {
+        let refusal = self.refusal.as_ref();
+        refusal.map_or(Ok(()), |(line, reason)| Err(Stop::at(*line, reason)))
+    }
+
     fn add(&mut self, pair: Pair) -> Result<(), Stop> {
         self.check_duplicate(&pair);
+        self.check_refusal()?;
+        self.has_values |= !pair.value.is_empty();
         let bytes = pair.key.len() + pair.value.len() + PAIR_OVERHEAD;
         if self.batch.pairs.len() >= self.args.batch.into()
             || self.batch.bytes + bytes > BATCH_BYTES_MAX
@@ -270,23 +322,29 @@ impl<'a> Sink<'a> {
         Ok(())
     }
 
-    fn check_duplicate(&mut self, Pair { line, key, .. }: &Pair) {
+    fn check_duplicate(
+        &mut self,
+        Pair {
+            line, key, value, ..
+        }: &Pair,
+    ) {
         let previous = self.ascending.take();
         self.ascending = previous
             .filter(|previous| previous < key)
             .map(|_| key.clone());
-        let hash = self.hashes.hasher().hash_one(key);
-        if self.hashes.contains(&hash) {
-            self.repeats += 1;
-            if self.repeats <= REPEATS_MAX {
-                let key = excerpt(key);
-                self.warn(
-                    *line,
-                    &format!("the key {key} is repeated; the last value of a key wins"),
-                );
+        let [hash, value] = [key, value].map(|it| self.hashes.hasher().hash_one(it));
+        if let Some(earlier) = self.hashes.get_mut(&hash) {
+            if std::mem::replace(earlier, value) == value {
+                return;
+            }
+            let cause = format!("the key {} is repeated with another value", excerpt(key));
+            if self.allows_repeats {
+                self.warn_about(*line, "repeat", || cause + "; the last one wins");
+            } else {
+                self.refuse(*line, Risk::RepeatedKeys, || cause + "; remove one");
             }
         } else if self.hashes.len() < KEYS_MAX {
-            self.hashes.insert(hash);
+            self.hashes.insert(hash, value);
         } else if self.ascending.is_none() {
             self.warn_about(*line, "unsorted", || {
                 format!(
@@ -304,6 +362,16 @@ impl<'a> Sink<'a> {
         let Some(last) = batch.pairs.last() else {
             return Ok(());
         };
+        if let Some(line) = self.valueless.filter(|_| !self.has_values)
+            && !self.args.accept.contains(&Risk::EmptyValues)
+        {
+            let reason = format!(
+                "the records have no values, so their keys would be emptied; read them without \
+                 --keys-only, or pass {}",
+                Risk::EmptyValues.option()
+            );
+            return Err(Stop::at(line, reason));
+        }
         batch.next_line = next_line.min(last.line + 1);
         batch.position = self.position.get();
         self.send(Item::Batch(batch))
@@ -312,6 +380,11 @@ impl<'a> Sink<'a> {
     fn send(&mut self, item: Item) -> Result<(), Stop> {
         (self.emit)(item).then_some(()).ok_or(Stop::Closed)
     }
+}
+
+/// Returns part of the input as text. The parsers split it only at ASCII characters.
+pub(super) fn utf8(bytes: &[u8]) -> &str {
+    str::from_utf8(bytes).expect("the decoder has produced UTF-8")
 }
 
 /// Quotes the start of a key or a field name. A message never quotes a value or unparsed input, which

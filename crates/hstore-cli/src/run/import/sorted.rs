@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Keys;
 use std::fs::File;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -24,8 +26,8 @@ const ENTRY_BYTES: usize = 112;
 
 pub(super) struct Collected {
     pub(super) input: Sorted,
-    /// The name of the input's format.
-    pub(super) format: Option<&'static str>,
+    /// Whether the input would be valid even if it were cut off between two records.
+    pub(super) is_unterminated: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -35,7 +37,7 @@ pub(super) async fn collect(
     reader: std::thread::JoinHandle<()>,
 ) -> Result<Collected, Failure> {
     let mut input = Sorted::new()?;
-    let mut format = None;
+    let mut is_unterminated = false;
     let mut warnings = Vec::new();
     while let Some(item) = items.recv().await {
         match item {
@@ -43,7 +45,8 @@ pub(super) async fn collect(
                 preview::check_size(&batch.pairs, &mut warnings);
                 batch.pairs.iter().try_for_each(|pair| input.insert(pair))?;
             }
-            Item::Format(name) => format = Some(name),
+            Item::Format(_) => {}
+            Item::Unterminated => is_unterminated = true,
             Item::Warning(warning) => warnings.push(warning),
             Item::Invalid { reason, .. } if args.file.is_dir() => {
                 return Err(Failure::Usage(reason));
@@ -60,18 +63,25 @@ pub(super) async fn collect(
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     Ok(Collected {
         input,
-        format,
+        is_unterminated,
         warnings,
     })
 }
 
 /// The input in key order, with its values in a private temporary file.
 pub(super) struct Sorted {
-    /// The offset and the length of each key's last value.
-    index: BTreeMap<Bytes, (u64, usize)>,
+    index: BTreeMap<Bytes, Entry>,
     index_bytes: usize,
     values: File,
     end: u64,
+}
+
+/// The last record of a key.
+pub(super) struct Entry {
+    offset: u64,
+    len: usize,
+    /// In seconds.
+    ttl: Option<NonZeroU64>,
 }
 
 impl Sorted {
@@ -85,7 +95,12 @@ impl Sorted {
         })
     }
 
-    fn insert(&mut self, Pair { key, value, .. }: &Pair) -> Result<(), Failure> {
+    fn insert(
+        &mut self,
+        Pair {
+            key, value, ttl, ..
+        }: &Pair,
+    ) -> Result<(), Failure> {
         self.index_bytes += key.len() + ENTRY_BYTES;
         if self.index_bytes > INDEX_BYTES_MAX {
             return Err(Failure::usage(
@@ -95,13 +110,22 @@ impl Sorted {
         self.values
             .write_all_at(value, self.end)
             .map_err(temporary_file_error)?;
-        self.index.insert(key.clone(), (self.end, value.len()));
+        let entry = Entry {
+            offset: self.end,
+            len: value.len(),
+            ttl: ttl.and_then(|it| NonZeroU64::new(it.as_secs())),
+        };
+        self.index.insert(key.clone(), entry);
         self.end += value.len() as u64;
         Ok(())
     }
 
-    pub(super) fn keys(&self) -> Keys<'_, Bytes, (u64, usize)> {
+    pub(super) fn keys(&self) -> Keys<'_, Bytes, Entry> {
         self.index.keys()
+    }
+
+    pub(super) fn ttl(&self, key: &[u8]) -> Option<Duration> {
+        Some(Duration::from_secs(self.index.get(key)?.ttl?.get()))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -109,7 +133,7 @@ impl Sorted {
     }
 
     pub(super) fn pairs(&self) -> Pairs<'_> {
-        let pairs = self.index.iter().map(|(key, &(offset, len))| {
+        let pairs = self.index.iter().map(|(key, &Entry { offset, len, .. })| {
             let mut value = vec![0; len];
             self.values
                 .read_exact_at(&mut value, offset)

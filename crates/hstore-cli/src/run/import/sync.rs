@@ -3,20 +3,22 @@
 //! Invariant: nothing is written unless the whole input is valid, because a key that is missing from
 //! it is deleted.
 
+use std::future::ready;
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
 use hstore_client::KeyRange;
 use tokio::sync::mpsc;
 
-use super::sink::Item;
-use super::sorted::{self, Collected};
-use crate::args::Import;
+use super::sink::{Item, excerpt};
+use super::sorted::{self, Collected, Sorted};
+use crate::args::{Import, Risk};
 use crate::failure::Failure;
 use crate::render;
-use crate::report::Data;
+use crate::report::{Action, Data, Difference};
 use crate::run::Context;
-use crate::run::plan::{Plan, converge, stored};
+use crate::run::plan::{Plan, differences, keep_expiry, stored};
 
 pub(super) async fn run(
     context: &Context,
@@ -33,15 +35,9 @@ pub(super) async fn run(
     }
     let Collected {
         input,
-        format,
-        mut warnings,
+        is_unterminated,
+        warnings,
     } = sorted::collect(args, items, reader).await?;
-    if let Some(name) = format.filter(|it| !it.contains("JSON") && is_pipe(&args.file)) {
-        warnings.push(format!(
-            "{name} from a pipe may look complete after its writer has failed, and --sync then \
-             deletes the missing keys; use JSON, as from `export --format json`"
-        ));
-    }
     if input.is_empty() {
         return Err(Failure::usage(
             "the input has no pairs; to remove every key, use `delete PREFIX --prefix`",
@@ -50,24 +46,55 @@ pub(super) async fn run(
     if input
         .keys()
         .all(|key| key[prefix.len()..].starts_with(prefix))
+        && !args.accept.contains(&Risk::DoublePrefix)
     {
-        warnings.push(
-            "every key will have the prefix twice; for an export, pass --strip-prefix to it"
-                .to_owned(),
-        );
+        let prefix = crate::words::quote(prefix);
+        return Err(Failure::Usage(format!(
+            "every key would have the prefix twice, and the current keys would be deleted; add \
+             --strip-prefix {prefix}, or pass {}",
+            Risk::DoublePrefix.option()
+        )));
     }
     for warning in warnings {
         render::note(context.view.format, &warning);
     }
     let ranges = &[KeyRange::prefix(prefix)];
+    let is_doubtful = is_unterminated && is_pipe(&args.file) && !args.accept.contains(&Risk::Pipe);
+    let check = |change: Difference| {
+        if is_doubtful && change.action() == Action::Delete {
+            return Err(Failure::Usage(format!(
+                "{} would be deleted, but a pipe in this format looks complete even if its writer \
+                 has failed; use a file or a JSON array, or pass {}",
+                excerpt(&change.key),
+                Risk::Pipe.option()
+            )));
+        }
+        Ok(change)
+    };
     let plan = Plan {
         ranges,
-        changes: &|base| converge(stored(&context.client, &ranges[0], base), input.pairs()),
+        changes: &|base| {
+            differences(stored(&context.client, &ranges[0], base), input.pairs())
+                .try_filter_map(|it| ready(adjust(it, &input, prefix).map(check).transpose()))
+                .boxed_local()
+        },
         options: args.plan(),
         undoes_to: None,
         skips_existing: false,
     };
     plan.run(context).await
+}
+
+/// Returns the change that removes a difference, unless none is needed.
+fn adjust(mut change: Difference, input: &Sorted, prefix: &[u8]) -> Option<Difference> {
+    match (&change.old, &mut change.new, input.ttl(&change.key)) {
+        // No input can hold the folder of the prefix itself.
+        (Some(old), None, _) if old.key == prefix && old.value.is_empty() => return None,
+        (Some(old), Some(new), Some(_)) => new.lease = old.lease,
+        (None, _, ttl) => change.ttl = ttl,
+        _ => {}
+    }
+    change.differs().then(|| keep_expiry(change))
 }
 
 fn is_pipe(path: &Path) -> bool {

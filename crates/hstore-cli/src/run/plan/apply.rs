@@ -15,6 +15,7 @@ use crate::report::{Action, Difference, PlanReport, Skip};
 use crate::run::Context;
 use crate::run::progress::Progress;
 use crate::run::signals::Signals;
+use crate::run::ttl::Leases;
 use crate::{render, text};
 
 pub(super) const NOT_ATOMIC: &str = "the change needs several transactions, so readers may see \
@@ -190,6 +191,7 @@ impl Writer<'_> {
     async fn write_all(&mut self, mut changes: Differences<'_>) -> Result<(), Failure> {
         let mut steps = Vec::new();
         let mut sizes = Sizes::default();
+        let mut leases = Leases::default();
         while let Some(mut change) = self
             .signals
             .interrupt(INTERRUPTED, changes.try_next())
@@ -206,10 +208,14 @@ impl Writer<'_> {
             {
                 new.lease = self.lease_for_copy(new.lease).await?;
             }
+            if let Some((new, ttl)) = change.new.as_mut().zip(change.ttl) {
+                new.lease = leases.of(&self.context.client, ttl).await?;
+            }
             sizes.add(&change);
             if !sizes.fit_one_transaction() {
                 self.write(std::mem::take(&mut steps)).await?;
                 sizes = Sizes::default();
+                leases = Leases::default();
                 sizes.add(&change);
             }
             steps.push(Step::new(&change));

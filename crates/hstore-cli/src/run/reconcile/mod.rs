@@ -1,4 +1,5 @@
-//! The loop of the programs that run unattended: `export --watch`, `register` and `watch -- COMMAND`.
+//! The loop of the programs that run unattended: `exec --restart`, `export --watch`, `register` and
+//! `watch -- COMMAND`.
 //!
 //! Whatever interrupts one of them, the loop finds out which cluster now responds, and lets the program
 //! reconcile its host with that.
@@ -185,6 +186,13 @@ impl<'a> Link<'a> {
         if self.accepted_at.is_none() {
             self.own_client = Some(self.client.clone());
             self.accepted_at = Some(Instant::now());
+        }
+    }
+
+    /// Like [`Link::accept`], after the host has rejected the keys. Another cluster stays in doubt.
+    pub(super) fn accept_if_same(&mut self) {
+        if self.relation == Relation::Same {
+            self.accept(Revision(0));
         }
     }
 

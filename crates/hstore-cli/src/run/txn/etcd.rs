@@ -32,6 +32,11 @@ pub(super) fn parse(input: Input, text: &str) -> Result<TxnRequest, Failure> {
     let is_filled = |(_, line): &(usize, &str)| !line.is_empty();
     let compares = has_comparison(text);
     let lines = (1..).zip(text.lines().map(str::trim));
+    if let Some((number, _)) = lines.clone().find(|(_, line)| has_octal_escape(line)) {
+        return Err(Failure::Usage(format!(
+            "line {number}: octal escapes are not supported; write a byte in hexadecimal, as in \\x0a"
+        )));
+    }
     let mut lines = lines.skip_while(|line| compares && !is_filled(line));
     for (number, line) in lines.by_ref().take_while(is_filled) {
         clauses
@@ -50,6 +55,13 @@ pub(super) fn parse(input: Input, text: &str) -> Result<TxnRequest, Failure> {
         )));
     }
     Ok(clauses)
+}
+
+/// etcdctl reads `\012` as one byte, which would here become a zero byte and two digits.
+fn has_octal_escape(line: &str) -> bool {
+    let is_octal = |bytes: &[u8]| matches!(bytes, [b'\\', b'0', b'0'..=b'7', b'0'..=b'7']);
+    line.split("\\\\")
+        .any(|part| part.as_bytes().windows(4).any(is_octal))
 }
 
 /// Parses a comparison of the form `target("key") = "operand"`.

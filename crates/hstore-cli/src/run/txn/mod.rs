@@ -11,7 +11,7 @@ use hstore_client::etcdserverpb::{ResponseOp, TxnRequest};
 use crate::args::Txn;
 use crate::failure::Failure;
 use crate::input::{blocking, read_bounded};
-use crate::lines::{self, Lines};
+use crate::lines::Lines;
 use crate::report::{Data, OpResult, TxnReport};
 use crate::run::Context;
 use crate::{denied, render, words};
@@ -116,15 +116,11 @@ async fn read_stdin(context: &Context) -> Result<String, Failure> {
     let bytes = blocking(|| read_bounded(std::io::stdin(), "standard input")).await?;
     let mut lines = Lines::new(&bytes[..]);
     let mut text = String::new();
-    let mut number = 0;
     while let Some(line) = lines
         .next()
         .map_err(|error| Failure::io("standard input", error))?
     {
-        number += 1;
-        let invalid = |failure| std::io::Error::other(format!("line {number}: {failure}"));
-        let line = lines::to_text(&line).map_err(invalid);
-        text.push_str(line.map_err(|error| Failure::io("standard input", error))?);
+        text.push_str(&line);
         text.push('\n');
     }
     Ok(text)

@@ -310,7 +310,7 @@ async fn run_until_stop(
             options
                 .progress
                 .report("Leaving the shell stops this node; use --detach to keep it running.");
-            shell.insert(hstore_cli::shell::start(hosts)).await;
+            shell.insert(hstore_cli::shell::start(hosts, None)).await;
         } else {
             std::future::pending::<()>().await;
         }

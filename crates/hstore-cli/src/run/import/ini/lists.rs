@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::args::Risk;
 use crate::run::import::sink::{Sink, excerpt};
 use crate::run::import::source::{RECORD_BYTES_MAX, Stop, too_long};
 
@@ -45,15 +46,16 @@ impl Lists {
             if let Ok((key, _)) = &mut record
                 && (self.counts[&*key] > 1 || key.ends_with(b"[]"))
             {
-                sink.warn_about(line, "list", || {
-                    format!(
-                        "{} may be a list; --flatten numbers its values from 0",
-                        excerpt(&*key)
-                    )
-                });
                 if sink.args.flatten {
                     let name = key.strip_suffix(b"[]").unwrap_or(key);
                     *key = [name, format!("/{index}").as_bytes()].concat().into();
+                } else if index > 0 {
+                    sink.refuse(line, Risk::RepeatedKeys, || {
+                        let key = excerpt(&*key);
+                        format!(
+                            "{key} is repeated, and may be a list; keep all values with --flatten"
+                        )
+                    });
                 }
             }
             sink.record(line, record)?;

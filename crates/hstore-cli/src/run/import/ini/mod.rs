@@ -1,5 +1,5 @@
-//! INI files, whose entries become `section/name` keys. If the dialect is unknown, each
-//! choice on which dialects disagree is reported as a warning.
+//! INI files, whose entries become `section/name` keys. If the dialect is unknown, a line
+//! on which dialects disagree is refused.
 //!
 //! No library is used: `rust-ini` joins a name without a value to the next line, `configparser`
 //! overwrites repeated names, and neither gives the line of an entry.
@@ -73,10 +73,10 @@ pub(super) fn read(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), S
             && (indent > entry.indent || text.is_empty())
         {
             if dialect.id == Generic && !text.is_empty() {
-                warn_ambiguous(
+                refuse_guess(
                     sink,
                     line,
-                    "the line is indented, so it continues the previous value",
+                    "the indented line would continue the previous value",
                 );
             }
             entry.text.push('\n');
@@ -144,8 +144,12 @@ impl Entry {
         let line = self.line;
         let text = self.text.trim_end();
         let (name, rest) = text.split_at(text.find(dialect.separators).unwrap_or(text.len()));
-        if rest.starts_with(':') && !rest.starts_with(": ") && rest.contains('=') {
-            sink.warn(line, "the name ends at the first `:`, although `=` follows");
+        if dialect.id == Generic
+            && rest.starts_with(':')
+            && !rest.starts_with(": ")
+            && rest.contains('=')
+        {
+            refuse_guess(sink, line, "the name would end at the first `:`");
         }
         if dialect.variables.iter().any(|start| rest.contains(start)) {
             sink.warn(line, "variables are stored as written, and not expanded");
@@ -181,22 +185,34 @@ fn guess<'a>(sink: &mut Sink<'_>, line: u64, value: &'a str) -> &'a str {
         // `"a";"b"` is a list.
         let is_comment = tail.starts_with([' ', '\t']) && tail.trim().starts_with(['#', ';']);
         if tail.is_empty() || (is_comment && !tail.contains('\n')) {
-            let choice = "only the text in the quotes is stored, and escapes are not converted";
-            warn_ambiguous(sink, line, choice);
+            if inner.contains('\\') {
+                refuse_guess(sink, line, "the backslashes would be kept");
+            }
+            sink.warn(line, "only the text in the quotes is stored");
             return inner;
         }
     }
     if value.contains(['#', ';']) {
-        warn_ambiguous(sink, line, "`#` and `;` are part of the value");
+        refuse_guess(
+            sink,
+            line,
+            "the text from `#` or `;` on would be part of the value",
+        );
     }
     if value.contains(['\\', '"']) {
-        warn_ambiguous(sink, line, "backslashes and inner quotes are kept");
+        refuse_guess(sink, line, "the backslashes and inner quotes would be kept");
     }
     value
 }
 
-fn warn_ambiguous(sink: &mut Sink<'_>, line: u64, choice: &str) {
-    sink.warn_about(line, choice, || {
-        format!("{choice}; to read the file as its program does, pass --dialect")
-    });
+/// `--dialect generic` accepts the choice.
+fn refuse_guess(sink: &mut Sink<'_>, line: u64, choice: &str) {
+    if sink.args.dialect.is_none() {
+        sink.stop(line, || {
+            format!(
+                "{choice}, but programs differ in that; name the file's program with --dialect, or \
+                 pass --dialect generic"
+            )
+        });
+    }
 }

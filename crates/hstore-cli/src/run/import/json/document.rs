@@ -1,13 +1,15 @@
 //! Streams JSON documents: arrays of records, objects of pairs, and the range responses of etcd and
 //! of the HTTP API. Only one element or member is in memory at a time.
 
+use std::borrow::Cow;
+
 use super::record::{self, Dialect, is_record};
 use super::syntax::{self, children, members};
 use super::value::{self, Value};
-use super::{Comments, FIELDS_MAX};
-use crate::args::ImportFormat;
-use crate::run::import::fields::{self, Match, Role};
-use crate::run::import::sink::{Sink, excerpt};
+use super::{Comments, FIELDS_MAX, GUESSES_MAX};
+use crate::args::{ImportFormat, Risk};
+use crate::run::import::fields::{Match, Role};
+use crate::run::import::sink::{Expiry, Sink, excerpt};
 use crate::run::import::source::{RECORD_BYTES_MAX, Source, Stop, is_comment, too_long, trim};
 
 /// The lookahead for the shape of a document. A smaller document is also validated as a whole, so
@@ -84,6 +86,9 @@ impl Reader<'_, '_, '_> {
             self.validate(length)?;
         }
         let shape = self.shape(&self.source.ahead()[..length], is_whole)?;
+        if shape == Shape::Array && self.dialect.is_none() {
+            self.check_values(length)?;
+        }
         let bare = self.dialect.and_then(Dialect::name).unwrap_or("JSON");
         self.sink.format(match shape {
             Shape::Record | Shape::Array => bare,
@@ -117,6 +122,21 @@ impl Reader<'_, '_, '_> {
                 self.object(true)
             }
         }
+    }
+
+    /// Fails if an array that would be stored as written may be meant for `consul kv import`.
+    fn check_values(&self, length: usize) -> Result<(), Stop> {
+        let records = children(&self.source.ahead()[..length]).take(GUESSES_MAX);
+        let first = records.clone().next();
+        if first.is_some_and(|it| Dialect::guess(it) == Dialect::Text)
+            && record::have_encoded_values(records)
+        {
+            return Err(self.source.malformed(
+                "the values look like base64; pass --format consul to decode them, or --format \
+                 json to store them as written",
+            ));
+        }
+        Ok(())
     }
 
     /// Classifies a document by its start.
@@ -206,12 +226,14 @@ impl Reader<'_, '_, '_> {
             }
             let length = reader.value()?;
             match (name.as_str(), reader.source.take(length)) {
-                ("more", b"true") => reader.sink.warn(
-                    line,
-                    "the response was cut off by a limit, so keys are missing from it",
-                ),
+                ("more", b"true") => reader.sink.refuse(line, Risk::Partial, || {
+                    "the response was cut off, so keys are missing from it; read them without a limit"
+                        .to_owned()
+                }),
                 ("header" | "revision" | "count" | "more", _) | (_, b"null") => {}
-                (name, value) => fields::ignore(reader.sink, line, name, value),
+                (name, _) => reader.sink.refuse(line, Risk::ExtraFields, || {
+                    format!("the field {} would not be imported; remove it", excerpt(name))
+                }),
             }
             Ok(())
         })
@@ -220,6 +242,7 @@ impl Reader<'_, '_, '_> {
     /// Stores each member as a pair. If `is_guess`, stops once the object proves to be a record.
     fn object(&mut self, is_guess: bool) -> Result<(), Stop> {
         let mut has_part = [false; 2];
+        self.sink.expiry = Expiry::Never;
         self.each(b'}', |reader| {
             let (line, name) = reader.name()?;
             if let Some(role) =
@@ -234,8 +257,7 @@ impl Reader<'_, '_, '_> {
                 ));
             }
             let length = reader.value()?;
-            let value = reader.sink.text(line, reader.source.take(length));
-            let value = value.and_then(|value| Value::of(value.as_bytes()));
+            let value = Value::of(reader.source.take(length));
             let value = value.map_err(|reason| format!("{}: {reason}", excerpt(&name)));
             value::store(reader.sink, line, value.map(|value| (name.into(), value)))
         })
@@ -245,8 +267,7 @@ impl Reader<'_, '_, '_> {
     fn name(&mut self) -> Result<(u64, String), Stop> {
         let line = self.source.line;
         let length = self.value()?;
-        let name = self.sink.text(line, self.source.take(length));
-        let name = name.and_then(|name| Ok(syntax::string(name.as_bytes())?.into_owned()));
+        let name = syntax::string(self.source.take(length)).map(Cow::into_owned);
         let name = name.map_err(|reason| Stop::Malformed { line, reason })?;
         if self.peek()? != b':' {
             return Err(self.source.malformed("invalid JSON: expected `:`"));

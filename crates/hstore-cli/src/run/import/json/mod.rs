@@ -49,8 +49,8 @@ pub(super) fn starts_document(text: &[u8]) -> bool {
 }
 
 /// Returns whether a record's `key` or `value` would be taken for base64.
-pub(in crate::run) fn looks_encoded(record: &[u8]) -> bool {
-    Dialect::guess(record) != Dialect::Text
+pub(in crate::run) fn looks_encoded(record: &[u8], is_in_array: bool) -> bool {
+    Dialect::guess(record) != Dialect::Text || is_in_array && record::may_have_encoded_value(record)
 }
 
 /// Stores a record that was converted to JSON from another format.
@@ -59,7 +59,7 @@ pub(super) fn store_record(
     line: u64,
     json: Result<Vec<u8>, String>,
 ) -> Result<(), Stop> {
-    let pair = json.and_then(|json| record::decoded_pair(sink, line, &json, Dialect::Text));
+    let pair = json.and_then(|json| record::pair(sink, line, &json, Dialect::Text));
     value::store(sink, line, pair)
 }
 
@@ -79,25 +79,30 @@ pub(super) fn read_lines(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result
         }
         let valid = syntax::validate(text, b'\n').map_err(|error| error.reason);
         if valid.is_ok() && guesses > 0 {
+            check_base64(sink, line, text, guesses == GUESSES_MAX);
             guesses -= 1;
-            warn_about_base64(sink, line, text);
         }
         let pair = valid.and_then(|()| record::pair(sink, line, text, dialect));
         value::store(sink, line, pair)?;
     }
 }
 
-/// `key` and `value` are text in this format, whatever they look like, so scripts can rely on it.
-fn warn_about_base64(sink: &mut Sink<'_>, line: u64, record: &[u8]) {
+/// `key` and `value` are text in this format. After a first record that is, base64 is a coincidence.
+fn check_base64(sink: &mut Sink<'_>, line: u64, record: &[u8], is_first: bool) {
     let (subject, format) = match Dialect::guess(record) {
         Dialect::Text => return,
         Dialect::Etcd | Dialect::V0 => ("keys and values", "etcd"),
         Dialect::Consul => ("values", "consul"),
     };
-    sink.warn_about(line, "base64", || {
+    let message = || {
         format!(
-            "the {subject} look like base64, but are stored as written; pass --format {format} to \
-             decode them, or --format jsonl to confirm"
+            "the {subject} look like base64; pass --format {format} to decode them, or --format \
+             jsonl to store them as written"
         )
-    });
+    };
+    if is_first {
+        sink.stop(line, message);
+    } else {
+        sink.warn_about(line, "base64", message);
+    }
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::syntax::{children, members, string};
 use super::value::{Value, text};
 use crate::args::{Import, ImportFormat};
+use crate::jsonl::TEXT_FIELD;
 use crate::run::import::fields::{self, Match, Part, Role, normalize};
-use crate::run::import::sink::{Sink, excerpt};
+use crate::run::import::sink::{Expiry, Sink, excerpt};
 use crate::text::from_base64;
 
 /// Which of a record's `key` and `value` are base64-encoded.
@@ -43,13 +44,10 @@ impl Dialect {
                 .find(|(name, _)| normalize(name) == wanted)
                 .map(|(_, value)| value)
         };
-        let decoded = |value: &[u8]| from_base64(string(value).ok()?.as_bytes());
         let is_base64 = |value: &[u8]| value == b"null" || decoded(value).is_some();
-        let is_text = |value: &[u8]| {
-            let text = decoded(value).and_then(|bytes| String::from_utf8(bytes).ok());
-            text.is_some_and(|text| !text.trim_ascii().contains(char::is_control))
-        };
-        let (Some(key), value) = (field("key"), field("value")) else {
+        let (Some(key), value, None) =
+            (field("key"), field("value"), field(&normalize(TEXT_FIELD)))
+        else {
             return Dialect::Text;
         };
         let is_encoded = match field("modrevision") {
@@ -83,6 +81,39 @@ impl Dialect {
     }
 }
 
+fn decoded(value: &[u8]) -> Option<Vec<u8>> {
+    from_base64(string(value).ok()?.as_bytes())
+}
+
+/// Returns whether a JSON value is the base64 of printable text.
+fn is_text(value: &[u8]) -> bool {
+    let text = decoded(value).and_then(|bytes| String::from_utf8(bytes).ok());
+    let is_binary = |c: char| c.is_control() && !c.is_ascii_whitespace();
+    text.is_some_and(|text| !text.contains(is_binary))
+}
+
+/// Returns whether the values of some records are all base64, as in a file for Consul without `flags`.
+pub(super) fn have_encoded_values<'a>(records: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut is_evident = false;
+    for (name, value) in records.flat_map(members) {
+        if name == TEXT_FIELD || name == "value_b64" {
+            return false;
+        } else if normalize(&name) == "value" && value != b"null" {
+            if !is_text(value) {
+                return false;
+            }
+            // A short word is too often valid base64 by chance.
+            is_evident |= value.len() > 8 || value.ends_with(b"=\"");
+        }
+    }
+    is_evident
+}
+
+/// Returns whether [`have_encoded_values`] could hold for an array that starts with this record.
+pub(super) fn may_have_encoded_value(record: &[u8]) -> bool {
+    members(record).any(|(name, value)| name == "value" && is_text(value))
+}
+
 /// Returns whether a value, which may be truncated, has a field for the key or for the value.
 pub(super) fn is_record(value: &[u8], args: &Import) -> bool {
     members(value)
@@ -102,17 +133,7 @@ pub(super) fn pair(
     record: &[u8],
     dialect: Dialect,
 ) -> Result<(Bytes, Value), String> {
-    let record = sink.text(line, record)?;
-    decoded_pair(sink, line, record.as_bytes(), dialect)
-}
-
-/// Converts a valid JSON value that is known to be UTF-8.
-pub(super) fn decoded_pair(
-    sink: &mut Sink<'_>,
-    line: u64,
-    record: &[u8],
-    dialect: Dialect,
-) -> Result<(Bytes, Value), String> {
+    sink.expiry = Expiry::Never;
     let names: &[&str] = match record[0] {
         b'{' => return from_fields(sink, line, &members(record), dialect),
         b'[' if is_positional(record) => &["key", "key_b64", "value", "value_b64"],
@@ -195,6 +216,9 @@ fn from_fields<'a>(
         }
         None if dialect == Dialect::Text => return Err(missing("value")),
         None => {
+            if dialect == Dialect::Etcd {
+                sink.valueless(line);
+            }
             sink.warn_about(line, "empty", || {
                 format!("{} has no value, so it is stored empty", excerpt(&key))
             });
@@ -204,9 +228,13 @@ fn from_fields<'a>(
     if count > used.iter().flatten().count() {
         for (_, (name, value)) in present.filter(|(index, _)| !used.contains(&Some(*index))) {
             // A version belongs to the revisions, which have their own warning.
-            let has_revisions = || fields.clone().any(|(name, _)| name == "create_revision");
+            let has_revisions = || {
+                fields
+                    .clone()
+                    .any(|(name, _)| normalize(&name).ends_with("revision"))
+            };
             if !(name == "version" && has_revisions()) {
-                fields::ignore(sink, line, &name, value);
+                fields::other(sink, line, &key, &name, value);
             }
         }
     }

@@ -31,7 +31,7 @@ fn files_give_their_pairs_as_written() {
         ("f.toml", "z = 1.10\na = 0o755\nt = 1979-05-27 07:32:00z\n[b]\ny = 1_000\nx = 2", &["z=1.10", "a=0o755", "t=1979-05-27 07:32:00z", r#"b={"y":"1_000","x":2}"#]),
         ("f.toml --flatten", "[[s]]\nx = 1\n[a.b]\nx = 2\n[[s]]\nx = 3\n[a]\nx = 4", &["s/0/x=1", "a/b/x=2", "s/1/x=3", "a/x=4"]),
         ("f.toml --flatten", "[\"a.b\"]\nx = 1", &["a.b/x=1"]),
-        ("f.cnf", "top=1\n[a] ; [note]\nflag\n  Host: C:\\new\n[b]\nHost = x\n\n # note\n y\n\n", &["top=1", "a/flag=", "a/Host=C:\\new", "b/Host=x\n\ny"]),
+        ("f.cnf --dialect generic", "top=1\n[a] ; [note]\nflag\n  Host: C:\\new\n[b]\nHost = x\n\n # note\n y\n\n", &["top=1", "a/flag=", "a/Host=C:\\new", "b/Host=x\n\ny"]),
         ("f.properties", "# C:\\users\\\na\\ b\\:c = x\\\n  #y\\\\\nd:=\\ud83d\\ude00\\t\ne f\\", &["a b:c=x#y\\", "d==😀\t", "e=f"]),
         // The name does not override these contents.
         ("f.yaml", "{\"key\":\"a\",\"value\":\"b\"}\n", &["a=b"]),
@@ -45,25 +45,15 @@ fn files_give_their_pairs_as_written() {
 }
 
 #[test]
-fn collisions_and_interpretations_are_reported() {
+fn interpretations_are_reported() {
     #[rustfmt::skip]
     let cases = [
-        ("f.yaml --flatten", "a/b: 1\na/c: 1\na:\n  b: 2\n  c: 2", "line 5: the key `a/c` is repeated"),
-        ("f.toml --flatten", "'a/b' = 1\na.b = 2", "line 2: the key `a/b` is repeated"),
-        ("f.json --flatten", r#"{"a/0":1,"a":[2]}"#, "the key `a/0` is repeated"),
-        ("f.ini", "[a]\nb=1\n[a]\nb=2", "line 4: the key `a/b` is repeated"),
-        ("f.properties", &"a=1\n".repeat(13), "12 pairs in total repeat"),
+        ("f.properties", "a=1\na=2", "the last one wins"),
         ("f.yaml", "a: 1\ncolor: #fff\nc:", "line 2: skipped 2 keys with a null value, starting with `color`"),
         ("f.json", r#"{"a":null}"#, "skipped 1 key with a null value"),
         ("f.yaml", "a: [1]", "--flatten"),
-        ("f.yaml", "a:\n\u{a0}b: 1", "line 2: the line has a no-break space"),
-        ("f.yaml", "a: !Ref b", "the tag is ignored"),
         ("f.yaml", "a: 1\n---\nb: 2", "line 3: another YAML document"),
-        ("f.ini", "[a]\nb=1 ; c", "part of the value"),
-        ("f.ini", "[a]\nb=1\n c=2", "line 3: the line is indented"),
         ("f.ini", "[a]\nb=\"1\"", "quotes"),
-        ("f.ini", "[a]\nb=1 \\\nc=2", "backslash"),
-        ("f.ini", "[a]\nb:c=1", "first `:`"),
         ("f.ini", "[DEFAULT]\nb=1", "inherit"),
         ("f.properties", "a=C:\\data", "backslash is dropped"),
         ("f.properties", "my key=1", "`my` is read as a key"),
@@ -152,7 +142,7 @@ fn trees_are_limited() {
 #[test]
 fn continued_values_are_limited() {
     let lines = format!(" {}\\\n", "x".repeat(1 << 16)).repeat(161);
-    assert_rejected("f.ini", &format!("[a]\nb={lines}"), 2, "10 MiB");
+    assert_rejected("tox.ini", &format!("[a]\nb={lines}"), 2, "10 MiB");
     assert_rejected("f.properties", &format!("b={lines}"), 1, "10 MiB");
     assert_rejected("f.yaml", &format!("b: |\n{lines}"), 161, "10 MiB");
     let endless = import_file(b"a: ".chain(io::repeat(b'x')), "f.yaml");

@@ -18,7 +18,7 @@ fn values_are_those_of_the_owning_program() {
         ("a.service --flatten", "[S]\nA=\"x\"\\\n# n\ny ; z\nB=1\n[S]\nA=2", &["S/A/0=\"x\" y ; z", "S/B=1", "S/A/1=2"]),
         ("a.service --flatten --from-line 2", "A=1\nA=2", &["A/1=2"]),
         ("supervisord.conf", "[p:a]\nb=x;y ; n\n z # n", &["p:a/b=x;y\nz"]),
-        ("f.ini", "[s]\na = \"x\" ; n\nb = \"x\";\"y\"", &["s/a=x", "s/b=\"x\";\"y\""]),
+        ("f.ini --dialect generic", "[s]\na = \"x\" ; n\nb = \"x\";\"y\"", &["s/a=x", "s/b=\"x\";\"y\""]),
         ("php.ini", r#"{"key":"a","value":"b"}"#, &["a=b"]),
         (".env.service", "A: 'x\ny'\nB=1", &["A=x\ny", "B=1"]),
         ("-", "A=`x\n'y'` # n\nB=`x\nC=`pwd`/x\nD=`", &["A=x\n'y'", "B=`x", "C=`pwd`/x", "D=`"]),
@@ -37,14 +37,8 @@ fn values_are_those_of_the_owning_program() {
 #[test]
 fn ambiguous_and_skipped_text_is_reported() {
     for (arguments, text, expected) in [
-        ("f.cnf", "[s]\na=1\n  flag", "line 3: the line is indented"),
-        ("f.cnf", "[s]\na=1# n", "--dialect"),
-        ("f.cnf", "[s]\na= # n", "--dialect"),
-        ("f.ini", "a = 1 ; n", "--dialect"),
         ("my.cnf", "!include x", "skipped `!include`"),
         ("php.ini", "a=${B}", "not expanded"),
-        ("php.ini", "a=1\na=2", "--flatten"),
-        ("-", "a=1\n//h/:a=b", "--dialect npm"),
         (".env", "A=`x`", "backticks"),
         (".env", "A=x#y", "part of the value"),
     ] {

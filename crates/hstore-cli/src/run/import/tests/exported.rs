@@ -37,7 +37,7 @@ fn export(format: ExportFormat, pairs: &Pairs) -> Result<String, &'static str> {
     let mut encoder = Encoder::new(format);
     pairs
         .iter()
-        .try_for_each(|(key, value)| encoder.push(key, value))?;
+        .try_for_each(|(key, value)| encoder.push(key, value, None))?;
     Ok(String::from_utf8(encoder.finish()).unwrap())
 }
 
@@ -71,7 +71,7 @@ proptest! {
             let mut encoder = Encoder::new(format);
             let mut file = Vec::new();
             for (n, (value, times)) in values.iter().enumerate() {
-                let _may_be_refused = encoder.push(format!("k{n}").as_bytes(), &value.repeat(*times));
+                let _may_be_refused = encoder.push(format!("k{n}").as_bytes(), &value.repeat(*times), None);
             }
             encoder.drain(|part| {
                 file.extend_from_slice(part);
@@ -83,12 +83,11 @@ proptest! {
     }
 
     #[test]
-    fn variables_round_trip_or_are_refused(name in "sep|export|[a-c_][A0]?", text in text(), key in bytes(), value in bytes()) {
+    fn variables_round_trip_or_are_refused(name in "sep|export|[a-c_][A0]?", text in text(), value in bytes()) {
         assert_round_trip(Env, &one(&name, text));
-        for pairs in [one(&name, value), [(key, Vec::new())].into()] {
-            if export(Env, &pairs).is_ok() {
-                assert_round_trip(Env, &pairs);
-            }
+        let pairs = one(&name, value);
+        if export(Env, &pairs).is_ok() {
+            assert_round_trip(Env, &pairs);
         }
     }
 }
@@ -97,11 +96,18 @@ proptest! {
 fn ambiguous_and_long_pairs_round_trip() {
     for pairs in [
         one("Y2l0eQ==", "Yg=="),
+        one("password", "aHVudGVyMg=="),
+        [
+            ("a".into(), Vec::new()),
+            ("b".into(), "aHVudGVyMg==".into()),
+        ]
+        .into(),
+        one("a", "1.5E+15"),
         one(" ", ""),
         one("a", *b"\xf8"),
         one(&"k".repeat(8192), ",".repeat(260_000)),
     ] {
-        for format in [Json, Yaml, Csv] {
+        for format in [Jsonl, Json, Yaml, Csv] {
             assert_round_trip(format, &pairs);
         }
     }
@@ -110,8 +116,13 @@ fn ambiguous_and_long_pairs_round_trip() {
 #[test]
 fn pairs_that_a_format_cannot_hold_are_refused() {
     for (format, pairs, cause) in [
-        (Env, one("bin/x", ""), "--strip-prefix"),
-        (Env, one("1a", ""), "digit"),
+        (Env, one("größe", ""), "ASCII"),
+        (Env, one("ld/preload", ""), "which code"),
+        (
+            Env,
+            ["a/b", "a-b"].map(|key| (key.into(), Vec::new())).into(),
+            "same variable",
+        ),
         (Env, one("a", "\r"), "carriage"),
         (Env, one("a", "\0"), "binary"),
         (Env, one("a", *b"\xff"), "binary"),
@@ -169,7 +180,7 @@ fn values_that_dotenv_libraries_misread_are_reported() {
         (r"C:\", r"'C:\' # ends with '\'.", true),
     ] {
         let mut encoder = Encoder::new(Env);
-        encoder.push(b"A", value.as_bytes()).unwrap();
+        encoder.push(b"A", value.as_bytes(), None).unwrap();
         assert_eq!(encoder.warning().is_some(), is_reported, "{value}");
         assert!(
             encoder

@@ -3,6 +3,7 @@
 mod config;
 mod dialects;
 mod exported;
+mod refusals;
 
 use std::io::{self, Read};
 
@@ -10,7 +11,7 @@ use clap::Parser;
 use proptest::prelude::*;
 
 use super::reader::read;
-use super::sink::{Batch, Item};
+use super::sink::{Batch, Item, Prefixes};
 use crate::args::Import;
 
 #[derive(Parser)]
@@ -34,9 +35,10 @@ fn import_from(input: impl Read, flags: &str) -> Outcome {
 fn import_file(input: impl Read, arguments: &str) -> Outcome {
     let args =
         Arguments::parse_from(["import"].into_iter().chain(arguments.split_whitespace())).import;
-    let prefix = args.prefix.clone().unwrap_or_default();
+    let [added, stripped] = [&args.prefix, &args.strip_prefix]
+        .map(|it| it.clone().unwrap_or_default().into_encoded_bytes().into());
     let mut outcome = Outcome::default();
-    read(input, &args, prefix.as_encoded_bytes(), &mut |item| {
+    read(input, &args, &Prefixes { added, stripped }, &mut |item| {
         match item {
             Item::Batch(batch) => {
                 for pair in &batch.pairs {
@@ -51,7 +53,7 @@ fn import_file(input: impl Read, arguments: &str) -> Outcome {
             }
             Item::ReadError { line, error } => outcome.records.push(format!("!{line}: {error}")),
             Item::Warning(warning) => outcome.warnings += &warning,
-            Item::Format(_) => {}
+            Item::Format(_) | Item::Unterminated => {}
         }
         true
     });
@@ -111,24 +113,35 @@ fn every_format_gives_the_same_pairs_in_every_encoding() {
         for newline in ["\n", "\r\n", "\r"] {
             let text = file.replace('\n', newline);
             let marked = format!("\u{feff}{text}");
-            let encodings: [Vec<u8>; 6] = [
-                text.clone().into(),
-                marked.clone().into(),
-                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
+            let encodings: [(Vec<u8>, &str); 5] = [
+                (text.clone().into(), ""),
+                (marked.clone().into(), "--encoding latin1"),
+                (
+                    marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                    "",
+                ),
+                (
+                    text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                    "--encoding utf-16be",
+                ),
+                (
+                    text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
+                    "--encoding latin1",
+                ),
             ];
-            for bytes in &encodings {
-                assert_eq!(
-                    import(bytes, flags).records,
-                    PAIRS,
-                    "{}",
-                    bytes.escape_ascii()
+            for (bytes, option) in &encodings {
+                let records = import(bytes, &format!("{flags} {option}")).records;
+                assert_eq!(records, PAIRS, "{}", bytes.escape_ascii());
+            }
+            for (bytes, _) in &encodings[3..] {
+                let last = import(bytes, flags).records.pop().unwrap();
+                assert!(
+                    last.contains("--encoding") || text.is_ascii() && last == PAIRS[1],
+                    "{last}"
                 );
             }
             assert_eq!(
-                import_from(Trickle(&encodings[2]), flags).records,
+                import_from(Trickle(&encodings[2].0), flags).records,
                 PAIRS,
                 "{text:?}"
             );
@@ -160,11 +173,11 @@ fn json_lines_keep_their_released_meaning() {
     #[rustfmt::skip]
     let cases = [
         (r#" {"key":"a","value":"b","mod_revision":7,"version":1} "#, "", "a=b"),
-        (r#"{"Value":"x","name":"y","key":"a","value":"b","value_base64":"eA=="}"#, "", "a=b"),
+        (r#"{"Value":"x","name":"y","key":"a","value":"b","value_base64":"eA=="}"#, "--accept extra-fields", "a=b"),
         (r#"{"key":"a","key_b64":null,"value":null,"value_b64":"Yg=="}"#, "", "a=b"),
-        (r#"{"kvs":[],"header":{"cluster_id":1},"key":"a","value":"b"}"#, "", "a=b"),
-        (r#"{"key":"Y2l0eQ==","value":"Yg==","mod_revision":2}"#, "", "Y2l0eQ===Yg=="),
-        (r#"{"key":"a","flags":0,"value":"Yg=="}"#, "", "a=Yg=="),
+        (r#"{"kvs":[],"header":{"cluster_id":1},"key":"a","value":"b"}"#, "--accept extra-fields", "a=b"),
+        (r#"{"key":"Y2l0eQ==","value":"Yg==","mod_revision":2}"#, "--format jsonl", "Y2l0eQ===Yg=="),
+        (r#"{"key":"a","flags":0,"value":"Yg=="}"#, "--format jsonl", "a=Yg=="),
         (r#"["a",null,"b",null]"#, "", "a=b"),
         ("key,value\nx=y\n{\"key\":\"a\",\"value\":\"b\"}\n", "--from-line 3", "a=b"),
         ("[\n{\"key\":\"x\",\"value\":\"y\"}\n{\"key\":\"a\",\"value\":\"b\"}\n", "--from-line 3", "a=b"),
@@ -181,21 +194,12 @@ fn json_lines_keep_their_released_meaning() {
 fn every_interpretation_and_omission_is_reported() {
     #[rustfmt::skip]
     let cases: &[(&[u8], &str)] = &[
-        (br#"{"key":"a","value":"b","ttl":30}"#, "line 1: the field `ttl` is not imported, so the key will not expire"),
-        (br#"{"kvs":[{"key":"YQ==","value":"Yg==","lease":7}]}"#, "`lease` is not imported"),
-        (br#"{"kvs":[{"key":"YQ=="}]}"#, "`a` has no value"),
-        (br#"{"entries":[],"more":true}"#, "keys are missing"),
-        (br#"{"key":"Y2l0eQ==","value":"Yg==","mod_revision":2}"#, "--format etcd"),
-        (br#"{"key":"a","flags":0,"value":"Yg=="}"#, "--format consul"),
-        (br#"[{"key":"a","flags":4,"value":"Yg=="}]"#, "`flags` is not imported"),
-        (b"{\"a\":1,\n\"b\":2,\n\"a\":3}", "line 3: the key `a` is repeated"),
+        (br#"{"kvs":[{"key":"YQ=="},{"key":"Yg==","value":"Yg=="}]}"#, "`a` has no value"),
+        (b"A=1\nA=2\n", "line 2: the key `A` is repeated"),
         (br#"{"a":{"b":1}}"#, "nested"),
-        (b"key,value,owner\na,b,\nc,d,me\n", "line 3: the field `owner`"),
         (b"Title\nkey,value\na,b\n", "line 1: skipped the text"),
-        (b"key,value\na,1.23457E+15\n", "spreadsheet"),
         (b"key, value\na, b\n", "removed"),
         (b"key,value\na, b\n", "kept"),
-        (b"key,value\na,caf\xe9\n", "line 2: the text is not UTF-8, so it is read as Windows-1252"),
         (b"key,value\n", "no pairs"),
         (b"A=b #c\n", "read as a comment; quote the value of `A`"),
         (b"A=${B}\n", "not expanded"),
@@ -308,9 +312,7 @@ fn assignments_are_not_mistaken_for_a_table() {
 #[test]
 fn v0_records_are_decoded_unless_they_are_json_lines() {
     let line = r#"{"create_revision":2,"key":"YWJj","revision":2,"value":"AA==","version":1}"#;
-    let outcome = import(line, "");
-    assert_eq!(outcome.records, ["YWJj=AA=="]);
-    assert!(outcome.warnings.contains("--format etcd"), "{outcome:?}");
+    assert!(import(line, "").records[0].contains("--format etcd"));
     assert_eq!(import(line, "--format etcd").records, ["abc=\0"]);
     for document in [line.replace(',', ",\n"), format!("[{line}]")] {
         let outcome = import(&document, "");
@@ -349,20 +351,7 @@ fn without_a_header_the_first_separator_wins() {
 }
 
 #[test]
-fn valid_utf8_is_never_reinterpreted() {
-    let input = [
-        lines("a").as_bytes(),
-        b"[\"\xe9\",null,\"v\",null]\n",
-        lines("ü").as_bytes(),
-    ]
-    .concat();
-    let outcome = import_from(Trickle(&input), "");
-    assert_eq!(outcome.records, ["a=v", "é=v", "ü=v"]);
-    assert!(outcome.warnings.contains("line 3: this line is UTF-8"));
-}
-
-#[test]
-fn a_declared_encoding_replaces_the_guess() {
+fn a_declared_encoding_is_used() {
     let outcome = import(b"key,value\na,\xe4\xe0\n", "--encoding windows-1251");
     assert_eq!(outcome.records, ["a=да"]);
 }
@@ -420,10 +409,15 @@ fn errors_are_reported_in_input_order() {
 fn reading_stops_with_the_importer() {
     let args = Arguments::parse_from(["import", "-", "--batch", "1"]).import;
     let mut batches = 0;
-    read(lines("abc").as_bytes(), &args, b"", &mut |item| {
-        batches += usize::from(matches!(item, Item::Batch(_)));
-        false
-    });
+    read(
+        lines("abc").as_bytes(),
+        &args,
+        &Prefixes::default(),
+        &mut |item| {
+            batches += usize::from(matches!(item, Item::Batch(_)));
+            false
+        },
+    );
     assert_eq!(batches, 1);
 }
 

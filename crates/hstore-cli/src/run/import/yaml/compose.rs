@@ -24,7 +24,7 @@ pub(super) trait Events {
     fn next(&mut self) -> Result<(Event, u64), Stop>;
     /// Returns the number of bytes read so far.
     fn position(&self) -> usize;
-    fn warn_about_tag(&mut self, line: u64);
+    fn refuse_tag(&mut self, line: u64);
 }
 
 /// An entry of a mapping.
@@ -134,9 +134,18 @@ impl<'a> Composer<'a> {
         let name = tag.as_ref().map(name).unwrap_or_default();
         if !matches!(
             &*name,
-            "" | "!" | "!!binary" | "!!map" | "!!null" | "!!seq" | "!!str"
+            "" | "!"
+                | "!!binary"
+                | "!!bool"
+                | "!!float"
+                | "!!int"
+                | "!!map"
+                | "!!null"
+                | "!!seq"
+                | "!!str"
+                | "!!timestamp"
         ) {
-            self.events.warn_about_tag(line);
+            self.events.refuse_tag(line);
         }
         Ok((*anchor, name))
     }

@@ -15,9 +15,10 @@ use yaml_rust2::scanner::Marker;
 use self::compose::{Composer, Entry, Events};
 use self::input::Input;
 use super::json;
-use super::sink::{KEYS_MAX, Sink};
+use super::sink::{Expiry, KEYS_MAX, Sink};
 use super::source::{Source, Stop};
 use super::tree::{self, Node};
+use crate::args::Risk;
 
 pub(in crate::run) use self::input::{INDICATORS_MAX, is_indicator};
 
@@ -90,9 +91,11 @@ impl Events for Stream<'_, '_, '_, '_> {
         self.input.borrow().position
     }
 
-    fn warn_about_tag(&mut self, line: u64) {
-        let message = "the tag is ignored; quote a value that starts with `!`";
-        self.input.borrow_mut().sink.warn(line, message);
+    fn refuse_tag(&mut self, line: u64) {
+        self.input.borrow_mut().sink.refuse(line, Risk::Tags, || {
+            "the value would be stored without its tag; quote a value that starts with `!`"
+                .to_owned()
+        });
     }
 }
 
@@ -189,6 +192,7 @@ impl Reader<'_, '_, '_, '_> {
         let mut input = self.input.borrow_mut();
         for (name, node) in std::mem::take(&mut self.pending) {
             self.line = self.line.max(node.line);
+            input.sink.expiry = Expiry::Never;
             match name {
                 Some(name) => tree::store(input.sink, vec![(name, node)], &mut self.line)?,
                 None => json::store_record(input.sink, self.line, node.json())?,
