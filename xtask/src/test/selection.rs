@@ -33,6 +33,7 @@ const SLOW_TESTS: &[&str] = &[
     "hstore-backup archiver::tests::model::",
     "hstore-cli::it import::memory_stays_below",
     "hstore-core::it sessions::state_with_full_sessions",
+    "hstore-e2e::smoke manual::application_guide",
     "hstore-e2e::smoke manual::configuration_guide",
     "hstore-e2e::smoke manual::leak_guide",
     "hstore-e2e::smoke manual::readme_and_tutorial",

@@ -222,6 +222,30 @@ fn recipes_work_as_printed() {
 }
 
 #[test]
+fn application_guide_works_as_printed() {
+    require!(probe("curl --version").and(probe("python3 --version")));
+    let nginx = require!(hstore_harness::tools::find("nginx", "nginx"));
+    let host = require!(Host::isolated());
+    let page = "docs/guide/run-application.md";
+    let text = read(page);
+    let template = text
+        .split_once("```jinja\n")
+        .unwrap()
+        .1
+        .split_once("```")
+        .unwrap()
+        .0;
+    host.world.file("nginx.conf.j2", template.as_bytes());
+    let mut shell = Shell::open(&host);
+    assert!(
+        shell
+            .run(&format!("PATH={}:$PATH", nginx.parent().unwrap().display()))
+            .0
+    );
+    shell.follow(page);
+}
+
+#[test]
 fn leak_guide_works_as_printed() {
     let host = require!(Host::isolated());
     let mut shell = Shell::open(&host);
