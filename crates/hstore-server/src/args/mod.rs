@@ -121,7 +121,7 @@ pub(crate) enum CliCommand {
     /// Start or resume a cluster on this machine, and open the shell.
     Local(Local),
     /// List the nodes of all local clusters, or of one host's cluster.
-    #[command(alias = "ls")]
+    #[command(visible_alias = "ls")]
     List(List),
     /// Show the detailed status of a node.
     Status(Status),
@@ -134,7 +134,7 @@ pub(crate) enum CliCommand {
     /// Restart running or stopped nodes with their previous settings.
     Restart(Restart),
     /// Permanently remove a node from its cluster. Its data directory is kept.
-    #[command(alias = "rm")]
+    #[command(visible_alias = "rm")]
     Remove(Remove),
     /// Show or end the window in which an upgrade can be rolled back.
     #[command(subcommand, after_help = upgrade::AFTER_HELP)]
