@@ -72,7 +72,7 @@ pub(super) async fn explain_revert(
         commands.push(if only_restores {
             format!("{} | {import} --if-absent", export(""))
         } else if prefix.ends_with(|ch: char| !ch.is_ascii_alphanumeric()) {
-            let export = export(" --strip-prefix");
+            let export = export(" --strip-prefix --format json");
             let prefix = quote(prefix);
             format!("{export} | {import} --sync --prefix={prefix}")
         } else {

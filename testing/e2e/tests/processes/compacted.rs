@@ -43,11 +43,14 @@ fn remedy_names_the_revision_before_the_change() {
     };
     let source = format!("app/ --to-revision {before}");
     assert_pipe(undo(&world, &delete), &source, " --if-absent");
-    let source = format!("conf/ --to-revision {} --strip-prefix", before + 2);
+    let source = format!(
+        "conf/ --to-revision {} --strip-prefix --format json",
+        before + 2
+    );
     assert_pipe(undo(&world, &sync), &source, " --sync --prefix=conf/");
     assert_pipe(
         node.cli(&["revert", "it's /", "--prefix", "--to", "2020-05-17T14:30Z"]),
-        r"'it'\''s /' --to-time 2020-05-17T14:30:00.000Z --strip-prefix",
+        r"'it'\''s /' --to-time 2020-05-17T14:30:00.000Z --strip-prefix --format json",
         r" --sync --prefix='it'\''s /'",
     );
 

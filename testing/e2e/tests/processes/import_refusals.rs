@@ -43,6 +43,8 @@ fn sync_deletes_nothing_for_a_doubtful_input() {
             "--accept partial",
         ),
         ("a=2\n", "--accept pipe"),
+        (r#"{"key":"a","value":"2"}"#, "--accept pipe"),
+        ("{\n\"key\":\"a\",\n\"value\":\"2\"\n}", "--accept pipe"),
         (&dump, "--strip-prefix app/"),
     ] {
         sync(input, "").failed(2, option);

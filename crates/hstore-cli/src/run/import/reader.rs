@@ -96,12 +96,11 @@ fn parse(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
         Ok(Syntax::JsonDocuments) if json::starts_document(trim(&blanked)) => Syntax::JsonDocuments,
         _other => detect(sample, source.is_complete(), args)?,
     };
-    let is_json = matches!(syntax, Syntax::JsonLines | Syntax::JsonDocuments);
-    // The output of a failed `export` is invalid in every format.
+    // The output of a failed `export` is invalid, but in JSON Lines, nothing shows who wrote it.
     let is_export = [CSV_HEADER, ENV_HEADER, YAML_HEADER]
         .iter()
         .any(|it| sample.starts_with(it.as_bytes()));
-    if !is_json && !is_export {
+    if !is_export && !matches!(syntax, Syntax::JsonDocuments) {
         sink.unterminated();
     }
     sink.allows_repeats = matches!(syntax, Syntax::Env | Syntax::Properties);

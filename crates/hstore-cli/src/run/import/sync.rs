@@ -64,7 +64,7 @@ pub(super) async fn run(
         if is_doubtful && change.action() == Action::Delete {
             return Err(Failure::Usage(format!(
                 "{} would be deleted, but a pipe in this format looks complete even if its writer \
-                 has failed; use a file or a JSON array, or pass {}",
+                 has failed; use a file, or a JSON array as from `export --format json`, or pass {}",
                 excerpt(&change.key),
                 Risk::Pipe.option()
             )));

@@ -97,7 +97,10 @@ impl Reader<'_, '_, '_> {
             Shape::RestRange => "hstore JSON",
         });
         match shape {
-            Shape::Record => self.record(None),
+            Shape::Record => {
+                self.sink.unterminated();
+                self.record(None)
+            }
             Shape::Array => self.each(b']', |reader| reader.record(None)),
             Shape::EtcdRange => self.range("kvs", Dialect::Etcd),
             Shape::RestRange => self.range("entries", Dialect::Text),
