@@ -17,7 +17,6 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 const BURST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// One or more prefixes, in the order of the command line.
-#[derive(Clone)]
 pub(super) struct Selection(pub(super) Vec<Bytes>);
 
 impl Selection {

@@ -4,9 +4,7 @@ use std::fs;
 
 use hstore_harness::world::{Signal, World, assert_contains, files_under, wait_for};
 
-fn read(world: &World, name: &str) -> String {
-    fs::read_to_string(world.path(name)).unwrap_or_default()
-}
+use crate::key_files::read;
 
 #[test]
 fn last_good_file_stays_until_the_next_good_change() {

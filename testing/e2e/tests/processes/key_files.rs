@@ -8,7 +8,7 @@ use hstore_harness::world::*;
 
 use crate::configuration::{script, undo};
 
-fn read(world: &World, name: &str) -> String {
+pub(crate) fn read(world: &World, name: &str) -> String {
     fs::read_to_string(world.path(name)).unwrap_or_default()
 }
 

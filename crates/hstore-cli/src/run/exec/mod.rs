@@ -7,7 +7,6 @@
 
 mod environment;
 
-use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt as _;
@@ -30,14 +29,14 @@ use crate::render;
 use crate::report::Data;
 use crate::secret::PASSWORD_ENV;
 
-/// The newest valid variables and their revision, once there are any.
-type Latest = Option<(Variables, Revision)>;
+/// The newest valid variables and their revision.
+type Latest = (Variables, Revision);
 
 pub(super) async fn run(context: &Context, args: &Exec) -> Result<Data, Failure> {
     let selection = Selection::parse(context, &args.prefix)?;
     selection.require_separators(context)?;
     let mut link = Link::new(context, &KeyRange::prefix(selection.first()), None);
-    let (latest, updates) = watch::channel(None);
+    let (latest, updates) = watch::channel(Latest::default());
     let mut follower = Follower {
         context,
         args,
@@ -72,7 +71,7 @@ async fn run_command(
     let first = async { Ok::<_, Failure>(updates.changed().await) };
     let _sender_lives = signals.interrupt("interrupted", first).await?;
     loop {
-        let (variables, _) = updates.borrow_and_update().clone().unwrap_or_default();
+        let (variables, _) = updates.borrow_and_update().clone();
         let env = variables
             .iter()
             .map(|(name, value)| (&**name, OsStr::from_bytes(value).into()));
@@ -84,7 +83,6 @@ async fn run_command(
             may_leave_processes: false,
             runs_alone: context.input.stdin,
         };
-        let is_restarting = Cell::new(false);
         let outdated = async {
             let note = next_change(args, &variables, &mut updates).await;
             // The command is shutting down, for as long as it needs.
@@ -92,11 +90,11 @@ async fn run_command(
                 return pending().await;
             }
             render::note(context.view.format, &note);
-            is_restarting.set(true);
             Failure::interrupted("interrupted")
         };
         let result = supervise(job, &mut signals, outdated).await;
-        if !is_restarting.get() || !matches!(result, Err(Failure::Interrupted(_))) {
+        // Only `outdated` returns this failure.
+        if !matches!(result, Err(Failure::Interrupted(_))) {
             return result;
         }
         // An interactive command that is ended cannot restore the terminal itself.
@@ -130,7 +128,7 @@ async fn next_change(
             return pending().await;
         }
         jitter(args.jitter).await;
-        let (variables, revision) = updates.borrow_and_update().clone().unwrap_or_default();
+        let (variables, revision) = updates.borrow_and_update().clone();
         let names = variables
             .keys()
             .chain(current.keys().filter(|it| !variables.contains_key(*it)));
@@ -167,11 +165,7 @@ impl Follower<'_> {
             return Err(link.refusal("and has none of the keys; restore them, or restart `exec`"));
         }
         link.accept(revision);
-        self.latest.send_if_modified(|latest| {
-            let is_new = latest.as_ref().is_none_or(|it| it.0 != variables);
-            *latest = Some((variables, revision));
-            is_new
-        });
+        self.latest.send_replace((variables, revision));
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Selects the pairs of an export, and passes them to the encoder.
 //!
-//! Invariant: without an option, an import of the output leaves neither a lock that nobody holds, nor
+//! Invariant: without an option, an import of the output leaves neither a lock without a holder, nor
 //! a permanent copy of an expiring key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use crate::text;
 /// The number of leases that are looked up at a time.
 const LOOKUPS_MAX: usize = 64;
 
-/// What becomes of a key that has a lease.
+/// The policy for keys that have a lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leased {
     WithTtl,
@@ -40,7 +40,7 @@ pub(super) struct Records {
     ttls: BTreeMap<i64, Duration>,
     /// The number of encoded pairs.
     pub(super) count: u64,
-    /// The number of pairs that have a lease and are no locks, whether they were encoded or not.
+    /// The number of pairs that have a lease and are not locks, whether they were encoded or not.
     pub(super) leased: u64,
     locks: u64,
 }
@@ -141,7 +141,7 @@ impl Records {
         Ok(())
     }
 
-    /// Returns what the user should know about the output so far.
+    /// Returns the notes about the output so far.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> + use<> {
         let locks = (self.locks > 0 && self.policy != Leased::Skipped).then(|| {
             format!(

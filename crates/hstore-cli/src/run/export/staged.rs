@@ -12,7 +12,7 @@ use crate::args::{Export, STAGED_VARIABLE};
 use crate::failure::Failure;
 use crate::run::check;
 
-/// Fails if the check rejects what a commit would write. `file` is the name of `--file`.
+/// Fails if the check rejects the staged files. `file` is the name of `--file`.
 pub(super) async fn check(
     args: &Export,
     mirror: &Mirror,
@@ -49,7 +49,7 @@ pub(super) async fn check(
 struct Copy(PathBuf);
 
 impl Copy {
-    /// Removes what a killed export has left at `path`.
+    /// Removes any copy that a killed export has left at `path`.
     fn new(path: PathBuf) -> Copy {
         let copy = Copy(path);
         copy.remove();

@@ -96,7 +96,7 @@ fn parse(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result<(), Stop> {
         Ok(Syntax::JsonDocuments) if json::starts_document(trim(&blanked)) => Syntax::JsonDocuments,
         _other => detect(sample, source.is_complete(), args)?,
     };
-    // The output of a failed `export` is invalid, but in JSON Lines, nothing shows who wrote it.
+    // The output of a failed `export` is invalid, but JSON Lines has no header to identify it.
     let is_export = [CSV_HEADER, ENV_HEADER, YAML_HEADER]
         .iter()
         .any(|it| sample.starts_with(it.as_bytes()));

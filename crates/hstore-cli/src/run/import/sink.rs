@@ -84,17 +84,16 @@ pub(super) enum Item {
     },
 }
 
-/// What is added to and removed from the start of each key.
-#[derive(Clone, Default)]
+/// The prefixes of `--prefix` and `--strip-prefix`.
+#[derive(Default)]
 pub(super) struct Prefixes {
     pub(super) added: Bytes,
     pub(super) stripped: Bytes,
 }
 
-/// What the other fields of a record say about the lifetime of its key.
-#[derive(Clone, Copy, Default)]
+/// The lifetime of a key, according to the other fields of its record.
+#[derive(Clone, Copy)]
 pub(super) enum Expiry {
-    #[default]
     Never,
     After(Duration),
     /// The record is left out.

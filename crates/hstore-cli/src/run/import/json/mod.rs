@@ -87,7 +87,7 @@ pub(super) fn read_lines(source: &mut Source<'_>, sink: &mut Sink<'_>) -> Result
     }
 }
 
-/// `key` and `value` are text in this format. After a first record that is, base64 is a coincidence.
+/// `key` and `value` are text in this format. Only the first record can refute that.
 fn check_base64(sink: &mut Sink<'_>, line: u64, record: &[u8], is_first: bool) {
     let (subject, format) = match Dialect::guess(record) {
         Dialect::Text => return,
