@@ -24,25 +24,75 @@ pub(super) fn install(environment: &mut Environment<'static>) {
     });
     environment.add_filter("bool", to_bool);
     environment.add_filter("fromjson", from_json);
-    // These would turn an undefined name into `null` or empty text.
-    for (name, filter) in [
-        ("join", Value::from_function(filters::join)),
-        ("map", Value::from_function(filters::map)),
-        ("tojson", Value::from_function(filters::tojson)),
+    // These would take an undefined name for `null`, empty text or false. The number is the position
+    // of an attribute among the arguments.
+    for (name, filter, position) in [
+        ("groupby", Value::from_function(filters::groupby), Some(1)),
+        ("join", Value::from_function(filters::join), Some(2)),
+        ("map", Value::from_function(filters::map), None),
+        ("max", Value::from_function(filters::max), None),
+        ("min", Value::from_function(filters::min), None),
+        (
+            "rejectattr",
+            Value::from_function(filters::rejectattr),
+            Some(1),
+        ),
+        (
+            "selectattr",
+            Value::from_function(filters::selectattr),
+            Some(1),
+        ),
+        ("sort", Value::from_function(filters::sort), None),
+        ("sum", Value::from_function(filters::sum), Some(1)),
+        ("tojson", Value::from_function(filters::tojson), None),
+        ("unique", Value::from_function(filters::unique), None),
     ] {
-        let is_input_checked = name != "map";
-        environment.add_filter(
-            name,
-            move |state: &mut State<'_, '_>, args: Rest<ValueOrKwargs>| {
-                let args = args.into_values();
-                if let Some(input) = args.first().filter(|_| is_input_checked) {
-                    require_defined(state, input)?;
-                }
-                let result = filter.call(state, &args)?;
-                require_defined(state, &result).map(|()| result)
-            },
-        );
+        let strict = move |state: &mut State<'_, '_>, args: Rest<ValueOrKwargs>| {
+            let args = args.into_values();
+            if let Some(input) = args.first() {
+                require_defined(state, input)?;
+                require_attribute(input, &args, position)?;
+            }
+            filter.call(state, &args)
+        };
+        environment.add_filter(name, strict);
     }
+}
+
+/// Fails if an item lacks the attribute that a filter selects, unless the arguments provide for that.
+fn require_attribute(items: &Value, args: &[Value], position: Option<usize>) -> Result<(), Error> {
+    let keyword = |name| {
+        let value = args.last().filter(|it| it.is_kwargs())?.get_attr(name);
+        value.ok().filter(|it| !it.is_undefined())
+    };
+    let positional = |offset: usize| args.get(position? + offset).filter(|it| !it.is_kwargs());
+    let tests_presence = matches!(
+        positional(1).and_then(Value::as_str),
+        Some("defined" | "undefined")
+    );
+    let attribute = keyword("attribute").or(positional(0).cloned());
+    let Some(paths) = attribute.filter(|_| !tests_presence && keyword("default").is_none()) else {
+        return Ok(());
+    };
+    let paths = paths.to_string();
+    let step = |value: Value, part: &str| {
+        let key = part
+            .parse::<usize>()
+            .map_or_else(|_| Value::from(part), Value::from);
+        value.get_item(&key).ok().filter(|it| !it.is_undefined())
+    };
+    for item in items.try_iter()? {
+        // `sort` accepts several attributes.
+        for path in paths.split(',').map(str::trim) {
+            if path.split('.').try_fold(item.clone(), step).is_none() {
+                return Err(Error::new(
+                    ErrorKind::UndefinedError,
+                    format!("an item has no `{path}`"),
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails if any part of `value` is undefined. The fuel bounds the walk, even of a cycle.

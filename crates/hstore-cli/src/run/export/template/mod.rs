@@ -274,6 +274,43 @@ mod tests {
     }
 
     #[test]
+    fn filters_refuse_an_attribute_that_does_not_exist() {
+        for filter in [
+            "groupby(?)",
+            "join(',', attribute=?)",
+            "join(',', ?)",
+            "map(attribute=?)",
+            "max(attribute=?)",
+            "rejectattr(?)",
+            "selectattr(?, 'eq', 1)",
+            "sort(attribute=?)",
+            "unique(attribute=?)",
+        ] {
+            let with = |name| {
+                render(
+                    "t",
+                    &format!("{{{{ scan('web/') | {} }}}}", filter.replace('?', name)),
+                )
+            };
+            assert!(with("'vlaue'").contains("no `vlaue`"), "{filter}");
+            assert!(
+                !with("'value'").starts_with('!'),
+                "{filter}: {}",
+                with("'value'")
+            );
+        }
+        for filter in [
+            "selectattr('x', 'defined')",
+            "map(attribute='x', default='')",
+        ] {
+            assert_eq!(
+                render("t", &format!("{{{{ scan('web/') | {filter} | join }}}}")),
+                ""
+            );
+        }
+    }
+
+    #[test]
     fn mistakes_name_their_line_and_no_value() {
         let loops = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
         for (source, cause) in [
