@@ -23,7 +23,13 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The items of the previous release that users gain from losing, as this check prints them. The
 /// changelog explains each. A release empties the list.
-const INTENDED_BREAKS: &[&str] = &[];
+const INTENDED_BREAKS: &[&str] = &[
+    // An export has the TTLs, so it no longer notes that they are lost.
+    "hstore-cli export --file pairs: .note",
+    "hstore-cli export --file pairs: .note (string)",
+    "hstore-cli export: .note",
+    "hstore-cli export: .note (string)",
+];
 
 /// Fails if the server `new` lacks anything that `old` has. Each has its `hstore-cli` beside it.
 pub(crate) async fn check(old: &Path, new: &Path) -> Result<()> {
