@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use hstore_harness::fleet::{Fleet, FleetConfig, StartMode, eventually};
+use hstore_harness::process::Process;
 
 use super::DEADLINE;
 use super::programs::Programs;
@@ -22,6 +23,18 @@ pub(super) async fn check(old: &Path, new: &Path) -> Result<()> {
         node.kill();
         node.server = server.to_path_buf();
         node.start(&StartMode::Start)?;
+        // A node that is killed before it is ready has not founded its cluster, which then gets no
+        // rollback window.
+        let is_ready = || async {
+            ensure!(
+                node.process().is_some_and(Process::is_ready),
+                "the node is not ready"
+            );
+            Ok(())
+        };
+        eventually(DEADLINE, is_ready)
+            .await
+            .with_context(|| node.log_tail())?;
         let create_token = || programs.json(server, "hstore-server token create");
         let token = eventually(DEADLINE, create_token).await;
         token.with_context(|| node.log_tail())
