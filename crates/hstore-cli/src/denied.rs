@@ -3,18 +3,16 @@
 use std::ffi::OsString;
 
 use hstore_client::{Cause, Error, ErrorCode};
+use hstore_term::denial::{self, permission};
 
 use crate::args::{Command, Lease, Snapshot};
 use crate::failure::Failure;
 use crate::glob::Glob;
 use crate::input::Input;
-use crate::text;
 
 const READ: &str = "read";
 const WRITE: &str = "write";
 const BOTH: &str = "read and write";
-/// Maximum number of characters in the list of permissions.
-const NEEDS_LEN_MAX: usize = 400;
 
 /// Adds what a request needs to its failure, if that is a denial without a more specific cause.
 pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) -> Failure {
@@ -22,11 +20,7 @@ pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) 
     let is_generic = !failure.has_cause(Cause::Specific);
     match (failure.code() == code && is_generic).then(needs).flatten() {
         Some(needs) => {
-            let needs = text::excerpt(&needs, NEEDS_LEN_MAX);
-            let message = format!(
-                "this needs {needs}. Ask a root user to grant it; `user show NAME` and `role show \
-                 ROLE` list what you have"
-            );
+            let message = denial::explain(&needs);
             let cause = Some(Cause::Specific);
             Error::Refused {
                 code,
@@ -36,15 +30,6 @@ pub(crate) fn explain(failure: Failure, needs: impl FnOnce() -> Option<String>) 
             .into()
         }
         None => failure,
-    }
-}
-
-/// Describes the permission for a key or a prefix.
-pub(crate) fn permission(access: &str, key: &[u8], is_prefix: bool) -> String {
-    match key {
-        [] | [0] if is_prefix => format!("{access} permission on all keys"),
-        _ if is_prefix => format!("{access} permission on the prefix {}", text::escape(key)),
-        _ => format!("{access} permission on the key {}", text::escape(key)),
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use hstore_client::{Cause, Error, ErrorCode, TlsError};
 use hstore_core::error::CodedError;
+use hstore_plan::PlanError;
 use hstore_storage::snapshot::SnapshotError;
 use hstore_storage::store::{StoreError, StoreFault};
 use hstore_term::Exit;
@@ -194,6 +195,18 @@ impl From<CodedError> for Failure {
     fn from(error: CodedError) -> Failure {
         let hint = error.hint.map(|hint| format!("; {hint}"));
         Failure::with_code(error.code, error.message + &hint.unwrap_or_default())
+    }
+}
+
+impl From<PlanError> for Failure {
+    fn from(error: PlanError) -> Failure {
+        match error {
+            PlanError::Cluster(error) => error.into(),
+            PlanError::Spool(error) => {
+                Failure::io("a temporary file (set TMPDIR to move it)", error)
+            }
+            _ => Failure::with_code(error.code(), error.to_string()),
+        }
     }
 }
 

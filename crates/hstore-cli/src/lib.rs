@@ -17,7 +17,6 @@ mod fixtures;
 mod glob;
 mod hosts;
 mod input;
-mod jsonl;
 mod lines;
 mod names;
 mod ownership;

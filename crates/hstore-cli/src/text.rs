@@ -4,11 +4,10 @@
 //! - `escape` is reversible for arbitrary bytes, using `unescape_one`.
 //! - Escaped text has no control characters, so it cannot move the cursor or break a table row.
 
-use std::fmt::Write as _;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hstore_term::escape::is_unprintable;
+pub(crate) use hstore_term::escape::{bytes as escape, excerpt};
 pub(crate) use hstore_term::phrase::{count, duration, latency, lowercase_first, size};
 
 pub(crate) const BOLD_RED: &str = "1;31";
@@ -25,29 +24,6 @@ pub(crate) fn paint(enabled: bool, style: &str, text: impl std::fmt::Display) ->
     }
 }
 
-/// Escapes bytes as one line of text. Printable UTF-8 is kept, backslashes are doubled, and other
-/// bytes become escapes such as `\n` or `\xff`.
-pub(crate) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for ch in chunk.valid().chars() {
-            match ch {
-                '\\' => text.push_str("\\\\"),
-                '\n' => text.push_str("\\n"),
-                '\r' => text.push_str("\\r"),
-                '\t' => text.push_str("\\t"),
-                _ if is_unprintable(ch) => {
-                    let mut buffer = [0; 4];
-                    push_hex_escapes(&mut text, ch.encode_utf8(&mut buffer).as_bytes());
-                }
-                _ => text.push(ch),
-            }
-        }
-        push_hex_escapes(&mut text, chunk.invalid());
-    }
-    text
-}
-
 /// Returns printable text unchanged, including its newlines and tabs. Escapes any other value.
 pub(crate) fn display_value(bytes: &[u8]) -> String {
     // `lines` removes a carriage return only before a newline. Any other would overwrite its line.
@@ -55,12 +31,6 @@ pub(crate) fn display_value(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if text.lines().all(is_printable) => text.to_owned(),
         _ => escape(bytes),
-    }
-}
-
-fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
     }
 }
 
@@ -99,15 +69,6 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 
 pub(crate) fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
-}
-
-/// Replaces the middle of `text` with `...` if it has more than `len_max` characters.
-pub(crate) fn excerpt(text: &str, len_max: usize) -> String {
-    let mut offsets = text.char_indices().map(|(offset, _)| offset);
-    match (offsets.nth(len_max / 2), offsets.nth_back(len_max / 2 - 1)) {
-        (Some(head), Some(tail)) => format!("{}...{}", &text[..head], &text[tail..]),
-        _ => text.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -38,13 +38,13 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 65 * 1024 * 1024;
 /// Awaits `Service::method(request)` through the retry loop and evaluates to its result.
 macro_rules! rpc {
     ($client:expr, $kind:expr, $service:ident::$method:ident($request:expr)) => {{
+        let call_options = $client.call_options();
+        let limit = call_options.response_bytes_max;
         let send = |channel, request| async move {
-            let limit = $crate::client::RESPONSE_BYTES_MAX;
             let mut service = $service::new(channel).max_decoding_message_size(limit);
             service.$method(request).await
         };
         let shared = &$client.shared;
-        let call_options = $client.call_options();
         let result = shared.call($kind, call_options, $request, send).await;
         result.map(|(response, _address)| response)
     }};
@@ -108,6 +108,7 @@ impl Client {
             call_options: CallOptions {
                 total: TIMEOUT,
                 unreachable: UNREACHABLE_TIMEOUT,
+                response_bytes_max: RESPONSE_BYTES_MAX,
             },
         }
     }
@@ -116,6 +117,14 @@ impl Client {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
         self.call_options.total = timeout;
+        self
+    }
+
+    /// Limits the size of a response, and so the memory of a call. [`Client::pages`] then reads
+    /// smaller pages, and other calls fail with a larger response.
+    #[must_use]
+    pub fn with_response_limit(mut self, bytes_max: usize) -> Client {
+        self.call_options.response_bytes_max = bytes_max;
         self
     }
 

@@ -183,6 +183,7 @@ impl Watch {
         self.call_options = CallOptions {
             total: timeout,
             unreachable: timeout,
+            ..self.call_options
         };
         self
     }

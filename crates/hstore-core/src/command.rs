@@ -152,6 +152,13 @@ commands! {
     /// Drops the results that are kept for retries, if they contain values. Such a retry is then
     /// refused. Replies like [`Command::LogRenewals`].
     ForgetValues since 6,
+    /// Ends one renewable login. Replies like [`Command::Auth`].
+    EndLogin {
+        /// The user name.
+        user: std::sync::Arc<str>,
+        /// The ID of the login.
+        login: u64,
+    } since 7,
 }
 
 impl Command {

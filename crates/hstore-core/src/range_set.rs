@@ -62,6 +62,16 @@ impl RangeSet {
         self.end_of(key).is_some()
     }
 
+    pub(crate) fn into_ranges(self) -> impl Iterator<Item = KeyRange> {
+        self.0.into_iter().map(|(start, end)| match end {
+            Some(end) => KeyRange::Span {
+                start: start.into(),
+                end: end.into(),
+            },
+            None => KeyRange::From(start.into()),
+        })
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

@@ -1,7 +1,7 @@
 //! Keeps text from other users from acting on a terminal. It could otherwise move the cursor to
 //! hide or forge lines, change the title or the clipboard, or reorder what is shown.
 //!
-//! The escapes are those of JSON, so escaping a JSON document does not change its meaning.
+//! The escapes of text are those of JSON, so escaping a JSON document does not change its meaning.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -23,6 +23,44 @@ pub fn line(text: &str) -> Cow<'_, str> {
 /// Escapes text, but keeps its line breaks and tabs.
 pub fn lines(text: &str) -> Cow<'_, str> {
     replace(text, &['\n', '\t'])
+}
+
+/// Escapes bytes as one line of text. Printable UTF-8 is kept, backslashes are doubled, and other
+/// bytes become escapes such as `\n` or `\xff`.
+pub fn bytes(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for ch in chunk.valid().chars() {
+            match ch {
+                '\\' => text.push_str("\\\\"),
+                '\n' => text.push_str("\\n"),
+                '\r' => text.push_str("\\r"),
+                '\t' => text.push_str("\\t"),
+                _ if is_unprintable(ch) => {
+                    let mut buffer = [0; 4];
+                    push_hex_escapes(&mut text, ch.encode_utf8(&mut buffer).as_bytes());
+                }
+                _ => text.push(ch),
+            }
+        }
+        push_hex_escapes(&mut text, chunk.invalid());
+    }
+    text
+}
+
+/// Replaces the middle of `text` with `...` if it has more than `len_max` characters.
+pub fn excerpt(text: &str, len_max: usize) -> String {
+    let mut offsets = text.char_indices().map(|(offset, _)| offset);
+    match (offsets.nth(len_max / 2), offsets.nth_back(len_max / 2 - 1)) {
+        (Some(head), Some(tail)) => format!("{}...{}", &text[..head], &text[tail..]),
+        _ => text.to_owned(),
+    }
+}
+
+fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
+    for byte in bytes {
+        write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
+    }
 }
 
 fn replace<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {

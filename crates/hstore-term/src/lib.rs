@@ -4,6 +4,7 @@
 
 pub mod arguments;
 pub mod decode;
+pub mod denial;
 mod error;
 pub mod escape;
 mod exit;

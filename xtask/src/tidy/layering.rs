@@ -25,6 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("hstore-etcd-snapshot", &["hstore-proto", "hstore-storage"]),
     ("hstore-fake-node", &["hstore-proto"]),
     ("hstore-doctor", &["hstore-client", "hstore-term"]),
+    ("hstore-plan", &["hstore-client", "hstore-term"]),
     // The CLI reads backup files (docs/adr/0010).
     (
         "hstore-cli",
@@ -33,6 +34,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hstore-encryption",
             "hstore-etcd-snapshot",
             "hstore-malloc",
+            "hstore-plan",
         ],
     ),
     ("hstore-term", &["hstore-net", "hstore-proto"]),
@@ -51,6 +53,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hstore-doctor",
             "hstore-etcd-snapshot",
             "hstore-http2",
+            "hstore-plan",
             "hstore-runtime",
         ],
     ),

@@ -40,8 +40,9 @@ use crate::pipeline::admit::{cluster_id, owner};
 use crate::pipeline::audit::{AuditLog, Auditor, RequestSlot, Target, is_denial};
 use crate::pipeline::authorize::{Verdict, access_lost, check, check_method, recheck};
 use crate::pipeline::call::{Connection, ServiceFuture};
-use crate::pipeline::identify::identity;
+use crate::pipeline::identify::identity::{self, TokenError};
 use crate::pipeline::identify::idle::IdleTokens;
+use crate::pipeline::identify::sign_out::SignOuts;
 use crate::pipeline::meter::Client;
 use crate::pipeline::meter::call::CallUsage;
 use crate::pipeline::meter::call_metrics::CallMeter;
@@ -100,6 +101,7 @@ impl Dispatcher {
             port: Port::Client,
             caller: Caller::default(),
             client: Client::new(node.clone()),
+            sign_outs: Arc::default(),
             account: Arc::new(pools.account()),
             auditor: Auditor::new(
                 Arc::clone(&audit_log),
@@ -238,10 +240,14 @@ impl Dispatcher {
         self.accept(level, headers)
     }
 
-    /// Records the use of verified credentials, unless their token has been idle too long.
+    /// Records the use of verified credentials, unless their token has been idle too long or its
+    /// login was ended on this node.
     fn accept(&self, level: AccessLevel, headers: &HeaderMap) -> Result<(), Status> {
         if level == AccessLevel::Anyone {
             return Ok(());
+        }
+        if self.sign_outs().has_ended(headers) && self.node().auth().is_enabled() {
+            return Err(TokenError::Invalid.status());
         }
         if let Some(idle) = &self.shared.idle_tokens {
             idle.check(&self.node().auth(), headers)?;
@@ -271,6 +277,7 @@ impl Dispatcher {
                 account,
                 auditor,
                 client: self.client().for_connection(address),
+                sign_outs: Arc::clone(self.sign_outs()),
             }),
             purpose: Purpose::Call,
         }
@@ -290,6 +297,10 @@ impl Dispatcher {
 
     pub(crate) fn client(&self) -> &Arc<Client> {
         &self.connection.client
+    }
+
+    pub(crate) fn sign_outs(&self) -> &Arc<SignOuts> {
+        &self.connection.sign_outs
     }
 
     pub(crate) fn auditor(&self) -> &Arc<Auditor> {
@@ -456,7 +467,12 @@ impl Dispatcher {
         // A watch stream ends by itself, after it has canceled its watches.
         let is_guarded = method.is_long() && method.shape != Shape::Watches;
         let guarded = is_guarded.then(|| {
-            let lost = access_lost(self.node().clone(), level, self.caller().clone(), token());
+            let lost = access_lost(
+                self.node().clone(),
+                level,
+                Arc::clone(&self.connection),
+                token(),
+            );
             (
                 (level != AccessLevel::Anyone).then(|| Box::pin(lost) as _),
                 token(),

@@ -170,7 +170,7 @@ impl Api {
         let history = Arc::clone(&self.history);
         let state = self.node.leader_state();
         let counting = async move { history.elections.count(state).await };
-        let observing = self.port.poll_cluster();
+        let observing = self.port.run_background();
         let node = self.node.clone();
         let history = Arc::clone(&self.history);
         let api = self.clone();

@@ -11,6 +11,7 @@
 //!   state, and thus fails closed.
 //! - After a crash, no decision is based on rolled-back state.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hstore_core::auth::{Auth, AuthRefusal, Principal};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
+use super::call::Connection;
 use super::identify::identity::{
     TokenError, credential, has_newer_token, identify, identify_as, now_s, parse, token_header,
 };
@@ -174,16 +176,25 @@ pub(crate) async fn require_root(
 pub(crate) async fn access_lost(
     node: Node,
     level: AccessLevel,
-    caller: Caller,
+    connection: Arc<Connection>,
     headers: HeaderMap,
 ) -> Status {
+    tokio::select! {
+        // A fixed order keeps simulations deterministic.
+        biased;
+        error = revoked(&node, level, &connection.caller, &headers) => error,
+        () = connection.sign_outs.ended(&headers) => TokenError::Invalid.status(),
+    }
+}
+
+async fn revoked(node: &Node, level: AccessLevel, caller: &Caller, headers: &HeaderMap) -> Status {
     // Follows a wall clock that is changed.
     const WAIT_S_MAX: u64 = 600;
     let mut changes = node.subscribe_auth();
     loop {
         changes.mark_unchanged();
         let auth = node.auth();
-        let principal = match identify_as(&caller, &headers, node.cluster_id(), &auth, true) {
+        let principal = match identify_as(caller, headers, node.cluster_id(), &auth, true) {
             Ok(principal) => principal,
             Err(error) => return error.status(),
         };
@@ -194,7 +205,7 @@ pub(crate) async fn access_lost(
             Principal::User(identity) => credential(&auth, identity).map(|listed| listed.expires),
             Principal::Node | Principal::Anonymous => None,
         };
-        let token = token_header(&headers)
+        let token = token_header(headers)
             .filter(|_| auth.is_enabled())
             .and_then(parse);
         drop(auth);

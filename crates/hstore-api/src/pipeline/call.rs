@@ -21,6 +21,7 @@ use super::audit::reads::{PendingRead, Read, ReadKeys};
 use super::audit::{Auditor, CallAuditor};
 use super::idempotency::RequestedOptions;
 use super::identify::identity::{TokenError, identify};
+use super::identify::sign_out::SignOuts;
 use super::meter::Client;
 use crate::deadline::{TIMEOUT_DEFAULT, deadlines};
 use crate::memory::Account;
@@ -180,6 +181,8 @@ pub(crate) struct Connection {
     pub(crate) account: Arc<Account>,
     pub(crate) auditor: Arc<Auditor>,
     pub(crate) client: Arc<Client>,
+    /// Shared by all connections of the node.
+    pub(crate) sign_outs: Arc<SignOuts>,
 }
 
 /// Returns the connection that the dispatcher attached to `request`.
@@ -201,6 +204,7 @@ pub(crate) fn direct<T>(node: &Node, message: T) -> Request<T> {
         account: Arc::new(crate::memory::Pools::new(None, 0).account()),
         auditor: Auditor::new(Arc::default(), node.clone(), Caller::default(), None),
         client: Client::new(node.clone()),
+        sign_outs: Arc::default(),
     };
     let mut request = Request::new(message);
     request.extensions_mut().insert(Arc::new(connection));

@@ -21,9 +21,10 @@ use crate::pipeline::admit::budget::BodySource;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 
 /// Request headers that are forwarded as gRPC metadata.
-const FORWARDED_HEADERS: [&str; 10] = [
+const FORWARDED_HEADERS: [&str; 11] = [
     "authorization",
     "grpc-timeout",
+    metadata::CLUSTER,
     metadata::HAS_LEADER,
     metadata::REQUEST,
     metadata::SNAPSHOT_CONSISTENCY,

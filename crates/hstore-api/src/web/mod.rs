@@ -19,15 +19,18 @@ mod browser_guard;
 mod cluster;
 pub(crate) mod cors;
 mod dashboard;
+mod denial;
 mod etag;
 pub(crate) mod gateway;
 pub(crate) mod health;
 mod local_call;
+mod login;
 pub(crate) mod metrics;
 mod node_routes;
 mod openapi;
 mod params;
 mod percent;
+mod plans;
 pub(crate) mod problem;
 mod query;
 mod redirect;
@@ -70,6 +73,7 @@ use self::cluster::hub::Hub;
 use self::gateway::Gateway;
 pub(crate) use self::gateway::{MESSAGE_BYTES_MAX as WEBSOCKET_MESSAGE_BYTES_MAX, Upgrade};
 use self::params::{Params, PathParams};
+use self::plans::Plans;
 use self::problem::HttpResult;
 pub use self::problem::Problem;
 use self::request::RequestContext;
@@ -130,6 +134,7 @@ struct WebState {
     gateway: Gateway,
     router: Router,
     hub: Arc<Hub>,
+    plans: Arc<Plans>,
     streams_max: Option<u32>,
 }
 
@@ -160,15 +165,19 @@ impl ClientPort {
                 gateway,
                 router: Router::new(&paths),
                 hub,
+                plans: Arc::default(),
                 streams_max,
             }),
         }
     }
 
-    /// Returns the future that polls cluster status for event subscribers. It never completes.
-    pub(crate) fn poll_cluster(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// Returns the future that polls cluster status for event subscribers, and commits sign-outs. It
+    /// never completes.
+    pub(crate) fn run_background(&self) -> impl Future<Output = ()> + Send + use<> {
         let hub = Arc::clone(&self.web.hub);
-        async move { hub.run().await }
+        let node = self.web.node.clone();
+        let sign_outs = Arc::clone(self.dispatcher.sign_outs());
+        async move { _ = futures::future::join(hub.run(), sign_outs.run(&node)).await }
     }
 
     /// Returns the service for a connection from `peer`. Failed logins are throttled by peer
@@ -419,7 +428,8 @@ impl WebState {
             let target = Target::Path(head.uri.path());
             dispatcher
                 .authorize_http_for(route.access, &headers, &action, target)
-                .await?;
+                .await
+                .map_err(|error| denial::of_level(error, route.access))?;
         }
         let params = Params::parse(route.params, path_params, head.uri.query())?;
         unsupported_headers::refuse(route, &params, &head.headers)?;
@@ -434,7 +444,8 @@ impl WebState {
         };
         let node = self.node.clone();
         let hub = Arc::clone(&self.hub);
-        let ctx = RequestContext::new(node, hub, params, head.headers, service, body);
+        let plans = Arc::clone(&self.plans);
+        let ctx = RequestContext::new(node, hub, plans, params, head.headers, service, body);
         Ok(held.attach(handler(ctx).await?, &self.node))
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use hstore_core::error::ErrorCode;
-use hstore_proto::status;
+use hstore_proto::{metadata, status};
 use hstore_term::decode::DecodeError;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -13,6 +13,7 @@ use tonic::body::Body;
 
 use super::response::ok_response;
 use crate::errors::tls_required;
+use crate::pipeline::audit::is_denial;
 
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -43,7 +44,7 @@ impl Problem {
         Problem {
             code,
             title: status::text(code),
-            detail: format!("{cause}. {remedy}"),
+            detail: format!("{cause}. {remedy}").trim_end().to_owned(),
             reason: None,
             status: http_status(code),
             allow: None,
@@ -97,7 +98,7 @@ impl Problem {
             let scheme = HeaderValue::from_static("Bearer");
             headers.insert(header::WWW_AUTHENTICATE, scheme);
         }
-        set_retry_after(headers, self.code);
+        set_retry_headers(headers, self.code);
         if let Some(allow) = self.allow {
             headers.insert(header::ALLOW, allow);
         }
@@ -129,11 +130,28 @@ impl From<DecodeError> for Problem {
     }
 }
 
-/// Tells a client when to repeat a request that was refused because of load. One second refills
-/// any user's request rate.
-pub(super) fn set_retry_after(headers: &mut HeaderMap, code: ErrorCode) {
+/// Tells a client what has become of a write, and when to repeat a request that was refused because
+/// of load. One second refills any user's request rate.
+pub(super) fn set_retry_headers(headers: &mut HeaderMap, code: ErrorCode) {
+    headers.insert(metadata::OUTCOME, HeaderValue::from_static(outcome(code)));
     if code == ErrorCode::Overloaded {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+}
+
+/// A write that is `not-evaluated` was stopped before its idempotency key or request ID was looked
+/// up, so this says nothing about an earlier attempt.
+fn outcome(code: ErrorCode) -> &'static str {
+    use ErrorCode::{
+        ClusterCorrupt, ClusterMismatch, NoSpace, NoSuchPath, NodeRemoved, SessionExpired,
+    };
+    match code {
+        _ if !code.definitely_not_applied() => "unknown",
+        _ if code.is_retryable() || is_denial(code) => "not-evaluated",
+        ClusterCorrupt | ClusterMismatch | NoSpace | NoSuchPath | NodeRemoved | SessionExpired => {
+            "not-evaluated"
+        }
+        _ => "refused",
     }
 }
 

@@ -12,11 +12,12 @@ use tokio::time::Instant;
 
 use super::cluster::hub::Hub;
 use super::params::{Kind, Param, Params};
+use super::plans::Plans;
 use super::problem::Problem;
 use super::service::LocalService;
 use crate::deadline::TIMEOUT_DEFAULT;
 use crate::memory::Charge;
-use crate::pipeline::admit::budget::{BodySource, BufferedBody};
+use crate::pipeline::admit::budget::{BodySource, BufferedBody, Reservation};
 use crate::request_body::RequestBody;
 
 /// The query parameter that sets the request timeout.
@@ -33,6 +34,7 @@ pub(super) const TIMEOUT: &[Param] = &[Param::query(
 pub(super) struct RequestContext {
     node: Node,
     pub(super) hub: Arc<Hub>,
+    pub(super) plans: Arc<Plans>,
     pub(super) params: Params,
     /// The headers as received.
     pub(super) headers: HeaderMap,
@@ -49,6 +51,7 @@ impl RequestContext {
     pub(super) fn new(
         node: Node,
         hub: Arc<Hub>,
+        plans: Arc<Plans>,
         params: Params,
         headers: HeaderMap,
         mut service: LocalService,
@@ -65,6 +68,7 @@ impl RequestContext {
         RequestContext {
             node,
             hub,
+            plans,
             params,
             headers,
             service,
@@ -85,13 +89,24 @@ impl RequestContext {
 
     /// Buffers the body, subject to the limits that apply to all requests.
     pub(super) async fn body(&mut self) -> Result<BufferedBody, Problem> {
-        let Some(body) = self.body.take() else {
-            let message = "the request body was already consumed";
-            return Err(Problem::new(ErrorCode::Internal, message));
-        };
-        let dispatcher = &self.service.dispatcher;
-        let body = dispatcher.read_body(BodySource::Network(body)).await?;
+        let source = self.take_body()?;
+        let body = self.service.dispatcher.read_body(source).await?;
         self.body_charge = Some(body.charge());
         Ok(body)
+    }
+
+    /// Buffers a file, which may be larger than a request.
+    pub(super) async fn upload(&mut self, bytes_max: usize) -> Result<BufferedBody, Problem> {
+        let reservation = Reservation::new(self.service.dispatcher.budget(), bytes_max);
+        Ok(BufferedBody::read(reservation, self.take_body()?).await?)
+    }
+
+    fn take_body(&mut self) -> Result<BodySource, Problem> {
+        let consumed =
+            || Problem::new(ErrorCode::Internal, "the request body was already consumed");
+        self.body
+            .take()
+            .map(BodySource::Network)
+            .ok_or_else(consumed)
     }
 }

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 
 use super::params::{Location, PathParams};
 use super::route::{Endpoint, Route};
-use super::{cluster, dashboard, node_routes, percent, rest, settings};
+use super::{cluster, dashboard, login, node_routes, percent, plans, rest, settings};
 
 /// All route tables except the etcd gateway's. Register new tables here.
 pub(super) const TABLES: &[&[Route]] = &[
     cluster::TABLE,
     dashboard::TABLE,
+    login::TABLE,
     node_routes::TABLE,
+    plans::TABLE,
     rest::TABLE,
     settings::TABLE,
 ];

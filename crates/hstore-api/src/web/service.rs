@@ -38,6 +38,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::denial;
 use super::local_call::{self, LocalCall, MessageReader};
 use super::problem::Problem;
 use crate::dispatch::Dispatcher;
@@ -211,11 +212,12 @@ impl LocalService {
             let detail = format!("the route does not declare RPC {}", method.path);
             return Err(Problem::new(ErrorCode::Internal, detail));
         }
+        let message = framed(message);
         let messages = if keep_open {
-            let first = stream::iter([Ok::<_, Status>(Frame::data(framed(message)))]);
+            let first = stream::iter([Ok::<_, Status>(Frame::data(message.clone()))]);
             Body::new(StreamBody::new(first.chain(stream::pending())))
         } else {
-            Body::new(Full::new(framed(message)))
+            Body::new(Full::new(message.clone()))
         };
         let mut request = local_call::build_request(LocalCall {
             path: PathAndQuery::from_static(method.path),
@@ -231,7 +233,16 @@ impl LocalService {
         }
         request.extensions_mut().insert(JSON_COST);
         self.held.lock().take();
-        let response = local_call::send(&self.dispatcher, request).await?;
+        let response = local_call::send(&self.dispatcher, request).await;
+        let response = response.map_err(|error| {
+            denial::of_call(
+                error,
+                &self.dispatcher,
+                &self.headers,
+                method.path,
+                &message,
+            )
+        })?;
         let (head, body) = response.into_parts();
         Ok(Responses {
             metadata: head.headers,

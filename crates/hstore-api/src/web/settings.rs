@@ -103,7 +103,12 @@ async fn apply(
         ErrorCode::Conflict => problem.status(StatusCode::PRECONDITION_FAILED),
         _other => problem,
     })?;
-    Ok(render(ctx, &fetch(ctx).await?))
+    // The change is committed, so a failure to read it back must not pass for a refusal.
+    let settings = fetch(ctx).await.map_err(|_unread| {
+        let cause = "the settings were changed, but could not be read back";
+        Problem::with_remedy(ErrorCode::OutcomeUnknown, cause, "Read them again.")
+    })?;
+    Ok(render(ctx, &settings))
 }
 
 /// Returns the version required by `If-Match`, if any.

@@ -24,8 +24,8 @@ use super::response::stream_response;
 
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
-/// Idle time after which a heartbeat comment is sent.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+/// The default idle time after which a heartbeat comment is sent.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
 
 /// How long to wait for final events after the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,6 +66,7 @@ impl Event {
 pub(super) fn response(
     node: &Node,
     events: impl Stream<Item = Event> + Send + 'static,
+    heartbeat: Duration,
 ) -> Response<Body> {
     let node = node.clone();
     let stopped = async move {
@@ -74,6 +75,7 @@ pub(super) fn response(
     let state = EventEncoder {
         events: events.boxed(),
         stopped: stopped.boxed(),
+        heartbeat,
         deadline: None,
     };
     let preamble = Bytes::from(format!("retry: {RETRY_MS}\n\n"));
@@ -93,6 +95,7 @@ pub(super) fn response(
 struct EventEncoder {
     events: stream::BoxStream<'static, Event>,
     stopped: BoxFuture<'static, ()>,
+    heartbeat: Duration,
     /// The deadline for final events. Set when the node stops.
     deadline: Option<Instant>,
 }
@@ -105,7 +108,7 @@ impl EventEncoder {
                 biased;
                 event = self.events.next() => return Some(event?.encode()),
                 () = &mut self.stopped => self.deadline = Some(Instant::now() + DRAIN_TIMEOUT),
-                () = sleep(HEARTBEAT) => return Some(Bytes::from_static(b": still here\n\n")),
+                () = sleep(self.heartbeat) => return Some(Bytes::from_static(b": still here\n\n")),
             }
         }
         // The stream may still yield an event that explains the shutdown.
@@ -137,7 +140,7 @@ mod tests {
             ("progress", Some(9), Value::Null),
         ];
         let events = stream::iter(events.map(|(name, id, data)| Event { name, id, data }));
-        let mut body = response(&world.node, events).into_body();
+        let mut body = response(&world.node, events, HEARTBEAT).into_body();
         assert_eq!(next(&mut body).await.unwrap(), "retry: 1000\n\n");
         let first = "event: put\ndata: {\"text\":\"a\\nb\\r\"}\n\n";
         assert_eq!(next(&mut body).await.unwrap(), first);
@@ -151,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_stream_sends_heartbeats_until_node_stops() {
         let world = world().await;
-        let mut body = response(&world.node, stream::pending()).into_body();
+        let mut body = response(&world.node, stream::pending(), HEARTBEAT).into_body();
         assert_eq!(next(&mut body).await.unwrap(), "retry: 1000\n\n");
         let started_at = Instant::now();
         assert_eq!(next(&mut body).await.unwrap(), ": still here\n\n");

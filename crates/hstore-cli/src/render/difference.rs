@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hstore_plan::{Difference, Skip};
 use hstore_term::escape;
 use serde_json::json;
 use similar::TextDiff;
@@ -11,7 +12,6 @@ use similar::TextDiff;
 use super::view::with_bytes;
 use super::{Escaping, View, raw};
 use crate::args::Format;
-use crate::report::{Difference, Skip};
 use crate::text::{DIM, GREEN, RED, paint};
 
 /// After this time, the diff of a value is still correct but no longer minimal.

@@ -3,7 +3,6 @@
 mod bench;
 mod import;
 pub(crate) mod load;
-mod plan;
 mod snapshot;
 pub(crate) mod top;
 
@@ -19,7 +18,6 @@ use hstore_doctor::{Diagnosis, Takeover};
 
 pub(crate) use bench::BenchReport;
 pub(crate) use import::ImportReport;
-pub(crate) use plan::{Action, Difference, PlanReport, Skip, has_same_contents};
 pub(crate) use snapshot::{BackupContents, BackupReport, SaveReport};
 use top::TopState;
 
@@ -37,7 +35,7 @@ pub(crate) enum Data {
     Written(i64),
     /// A key was left at this revision, which is 0 if it does not exist.
     Unchanged(i64),
-    Planned(PlanReport),
+    Planned(hstore_plan::PlanReport),
     /// A key was written and attached to a new lease.
     WrittenWithLease {
         revision: i64,

@@ -3,11 +3,11 @@
 //! Invariant: a remedy names the state that the user asked for, not the one whose read failed first.
 
 use hstore_client::{ErrorCode, KeyRange, Read, Revision};
+use hstore_plan::quote;
 use hstore_term::escape::is_unprintable;
 use hstore_term::timestamp::{self, format_millis};
 
 use super::Context;
-use super::undo::quote;
 use crate::args::{Past, Revert};
 use crate::failure::Failure;
 

@@ -7,14 +7,15 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use hstore_client::v1::{KeyChange, Stamp};
 use hstore_client::{Batch, Change, Error, ErrorCode, KeyRange, Read, Revision, Watch};
+use hstore_plan::{Difference, join, stored};
 
 use super::kv::not_found;
-use super::plan::{join, stored, suggest_prefix};
+use super::plan::suggest_prefix;
 use super::{Context, compacted, output, past};
 use crate::args::{Diff, History};
 use crate::failure::Failure;
 use crate::render;
-use crate::report::{Data, Difference};
+use crate::report::Data;
 
 /// The history of a prefix is searched backward, in ranges of revisions that grow by this factor.
 const SPAN_GROWTH: i64 = 32;

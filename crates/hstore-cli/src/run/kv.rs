@@ -6,7 +6,8 @@ use std::io::Write as _;
 
 use hstore_client::etcdserverpb::TxnRequest;
 use hstore_client::etcdserverpb::response_op::Response;
-use hstore_client::{ErrorCode, KeyRange, KeyValue, Read, Revision, txn};
+use hstore_client::{ErrorCode, KeyRange, KeyValue, Read, txn};
+use hstore_plan::Undo;
 use hstore_term::prompt::Scope;
 
 use super::{Context, output, past, undo};
@@ -114,14 +115,10 @@ pub(super) async fn delete(context: &Context, args: &Delete) -> Result<Data, Fai
     if let Some((id, _)) = cluster
         && count > 0
     {
-        undo::print_command(
-            context,
-            id,
-            std::slice::from_ref(&keys),
-            [revision - 1, revision].map(Revision),
-            &[],
-        )
-        .await;
+        let ranges = std::slice::from_ref(&keys);
+        if let Some(undo) = Undo::of_writes(client, ranges, &[revision], count).await {
+            undo::print(context, id, &undo);
+        }
     }
     match keys {
         KeyRange::One(key) if count == 0 => Err(not_found(context, &key)),

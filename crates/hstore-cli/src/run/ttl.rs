@@ -1,6 +1,5 @@
 //! Keeps a key's TTL across a write, or warns that the write has removed it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,21 +14,6 @@ use crate::render;
 
 /// The warning must not hold up a write that has succeeded.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The leases of new keys. Keys with the same TTL share one.
-#[derive(Default)]
-pub(super) struct Leases(BTreeMap<Duration, i64>);
-
-impl Leases {
-    pub(super) async fn of(&mut self, client: &Client, ttl: Duration) -> Result<i64, Error> {
-        if let Some(lease) = self.0.get(&ttl) {
-            return Ok(*lease);
-        }
-        let lease = client.grant_lease(ttl, None).await?.id;
-        self.0.insert(ttl, lease);
-        Ok(lease)
-    }
-}
 
 /// Writes a key with `lease` if all of `compare` hold, and returns the revision.
 pub(super) async fn put_if(

@@ -38,7 +38,10 @@ pub(crate) struct CallOptions {
     pub(crate) total: Duration,
     /// Limit that applies as long as no node has been reached.
     pub(crate) unreachable: Duration,
+    /// A larger response fails the call before it is buffered.
+    pub(crate) response_bytes_max: usize,
 }
+
 /// The progress of one call across its attempts.
 pub(super) struct RetryState {
     kind: Kind,

@@ -5,6 +5,7 @@
 //! never handle plaintext passwords, tokens or clocks.
 
 mod credentials;
+mod logins;
 mod permissions;
 mod state;
 
@@ -16,6 +17,7 @@ use crate::id::AuthRevision;
 use crate::key::KeyRange;
 
 pub use credentials::{CREDENTIAL_ID_MAX, Credential, CredentialsCommand, PasswordDigest, Proof};
+pub use logins::Login;
 pub use state::{AUTH_BYTES_MAX, Auth, Role, User};
 
 /// The user that must exist before authentication can be enabled.

@@ -104,6 +104,14 @@ impl PermissionSet {
         )
     }
 
+    pub(super) fn ranges(&self, access: Access) -> Vec<KeyRange> {
+        let mut all = RangeSet::default();
+        for set in self.sets(access) {
+            all.merge(set.clone());
+        }
+        all.into_ranges().collect()
+    }
+
     fn end_of(&self, access: Access, key: &[u8]) -> Option<End<'_>> {
         self.sets(access).filter_map(|set| set.end_of(key)).max()
     }

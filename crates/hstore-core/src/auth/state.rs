@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::credentials::{CREDENTIAL_BYTES, Credential};
+use super::logins::{SIGN_OUT_BYTES, SignOuts};
 use super::permissions::{Grants, PermissionSet};
 use super::{
     Access, AuthCommand, AuthRefusal, BACKUP_ROLE, PasswordHash, Permission, Principal, ROOT_ROLE,
@@ -56,6 +57,7 @@ pub struct User {
     pub(crate) credentials: Vec<Credential>,
     /// Whether every valid certificate that the cluster issued for this name is listed.
     pub(crate) refuses_unlisted: bool,
+    pub(crate) sign_outs: SignOuts,
     /// Computed on first use and reset when the user's roles change.
     permissions: OnceLock<PermissionSet>,
 }
@@ -81,6 +83,7 @@ impl User {
             since,
             credentials: Vec::new(),
             refuses_unlisted: false,
+            sign_outs: SignOuts::default(),
             permissions: OnceLock::new(),
         }
     }
@@ -99,7 +102,8 @@ impl User {
         let password = self.password.as_ref().map_or(0, |hash| hash.as_str().len());
         let roles = self.roles.iter().map(|role| ENTRY_BYTES + role.len());
         let credentials = CREDENTIAL_BYTES * self.credentials.len();
-        ENTRY_BYTES + name.len() + password + roles.sum::<usize>() + credentials
+        let sign_outs = SIGN_OUT_BYTES * self.sign_outs.latest.len();
+        ENTRY_BYTES + name.len() + password + roles.sum::<usize>() + credentials + sign_outs
     }
 }
 
@@ -223,6 +227,15 @@ impl Auth {
         seek: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> Result<(), AuthRefusal> {
         self.check(principal, |granted| granted.allows_all(access, seek))
+    }
+
+    /// Returns the keys that `principal` may read, or write, as ascending ranges that do not touch.
+    pub fn granted(&self, principal: &Principal, access: Access) -> Vec<KeyRange> {
+        match self.permissions(principal) {
+            Ok(Some(granted)) if !granted.is_root() => granted.ranges(access),
+            Ok(_unlimited) => vec![KeyRange::all()],
+            Err(_refused) => Vec::new(),
+        }
     }
 
     /// Returns the lookups that checking one key takes, and the number of writable ranges.

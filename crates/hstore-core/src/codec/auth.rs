@@ -225,6 +225,8 @@ impl wire::Auth {
             since: user.since.0,
             credentials: user.credentials.iter().map(Into::into).collect(),
             refuses_unlisted: user.refuses_unlisted,
+            latest_sign_outs: user.sign_outs.latest.clone(),
+            forgotten_sign_outs: user.sign_outs.forgotten,
         });
         let roles = auth.roles.iter().map(|(name, role)| wire::AuthRole {
             name: name.to_string(),
@@ -267,6 +269,8 @@ impl wire::Auth {
             let credentials = user.credentials.into_iter().map(TryInto::try_into);
             decoded.credentials = credentials.collect::<Result<_, _>>()?;
             decoded.refuses_unlisted = user.refuses_unlisted;
+            decoded.sign_outs.latest = user.latest_sign_outs;
+            decoded.sign_outs.forgotten = user.forgotten_sign_outs;
             if auth
                 .users
                 .insert(user.name.into(), Arc::new(decoded))

@@ -78,7 +78,7 @@ impl<B: AsRef<[u8]>> Batch<B> {
 pub struct BatchSummary {
     /// A command may take long: it touches any number of keys or processes a large value.
     pub is_broad: bool,
-    /// A command changes users, roles, credentials or the signing key.
+    /// A command changes users, roles, credentials, logins or the signing key.
     pub changes_auth: bool,
     /// A command replaces the trust document.
     pub changes_trust: bool,
@@ -115,8 +115,10 @@ impl Batch {
             match Proposal::decode(bytes.clone()) {
                 Ok(proposal) => {
                     summary.is_broad |= proposal.command.is_broad();
-                    summary.changes_auth |=
-                        matches!(proposal.command, Command::Auth(_) | Command::Credentials(_));
+                    summary.changes_auth |= matches!(
+                        proposal.command,
+                        Command::Auth(_) | Command::Credentials(_) | Command::EndLogin { .. }
+                    );
                     summary.changes_trust |= matches!(proposal.command, Command::ReplaceTrust(_));
                 }
                 Err(error) => summary.needs_newer_version |= error.needs_newer_version(),

@@ -151,6 +151,10 @@ impl From<&Command> for wire::Command {
             Command::EvaluatedCall(call) => {
                 wire::Command::EvaluatedCall(Box::new(call.as_ref().into()))
             }
+            Command::EndLogin { user, login } => wire::Command::EndLogin(wire::EndLogin {
+                user: user.to_string(),
+                login: *login,
+            }),
             Command::ForgetValues => wire::Command::ForgetValues(()),
             Command::SetLeastMemory(bytes) => wire::Command::SetLeastMemory(*bytes),
             Command::ChangeTopology(change) => wire::Command::ChangeTopology(change.clone()),
@@ -216,6 +220,10 @@ impl TryFrom<wire::Command> for Command {
             wire::Command::EvaluatedCall(call) => {
                 Command::EvaluatedCall(Box::new((*call).try_into()?))
             }
+            wire::Command::EndLogin(end) => Command::EndLogin {
+                user: end.user.into(),
+                login: end.login,
+            },
             wire::Command::ForgetValues(()) => Command::ForgetValues,
             wire::Command::SetLeastMemory(bytes) => Command::SetLeastMemory(bytes),
             wire::Command::ChangeTopology(change) => Command::ChangeTopology(change),

@@ -104,6 +104,7 @@ fn changes_data(command: &Command) -> bool {
         | Command::ChangeOptions(_)
         | Command::ChangeSettings(_)
         | Command::Credentials(_)
+        | Command::EndLogin { .. }
         | Command::ExpireLeases
         | Command::ForgetValues
         | Command::SetLeastMemory(_)

@@ -211,6 +211,10 @@ impl Machine {
                 let changed = Arc::make_mut(&mut self.auth).apply_credentials(*command);
                 changed.map(|()| Reply::Auth)
             }
+            Command::EndLogin { user, login } => {
+                let ended = Arc::make_mut(&mut self.auth).end_login(&user, login);
+                ended.map(|()| Reply::Auth).map_err(Refusal::Auth)
+            }
             Command::EvaluatedCall(call) => {
                 self.execute_call(view, *call, None)?.map(Reply::Change)
             }

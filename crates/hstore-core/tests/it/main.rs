@@ -13,6 +13,7 @@ mod credentials;
 mod functions;
 mod golden;
 mod leases;
+mod logins;
 mod machine;
 mod model;
 mod options;

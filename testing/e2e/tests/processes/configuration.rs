@@ -239,10 +239,8 @@ pub(crate) fn undo(world: &World, change: &CommandOutput) -> CommandOutput {
 }
 
 #[test]
-fn undo_follows_the_table_that_the_dashboard_is_tested_with() {
-    let cases = parse_json(include_str!(
-        "../../../interop/clients/page/undo-cases.json"
-    ));
+fn undo_of_a_delete_follows_its_table() {
+    let cases = parse_json(include_str!("undo-cases.json"));
     let world = World::new();
     let node = world.start("n1", "");
     for id in [1, 2] {

@@ -10,7 +10,7 @@ use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::jwt::Payload;
-use super::token::Token;
+use super::token::{PREFIX_WITH_LOGIN, Token};
 use crate::errors::with_remedy;
 use crate::options::AUTH_DISABLED;
 
@@ -124,7 +124,16 @@ pub(crate) fn identify_as(
         .verify(&key, cluster, now_s())
         .ok_or(TokenError::Invalid)?;
     let credential = claims.origin.and_then(|origin| origin.credential);
-    if caller.jwt_key.is_some() && credential.is_none() {
+    let login = claims.origin.and_then(|origin| origin.login);
+    // A JSON Web Token can name neither a credential nor a login.
+    if caller.jwt_key.is_some() && credential.is_none() && login.is_none() {
+        return Err(TokenError::Invalid);
+    }
+    if let Some(login) = login
+        && auth
+            .user(&claims.name)
+            .is_some_and(|user| user.has_ended(login))
+    {
         return Err(TokenError::Invalid);
     }
     let proof = credential.map_or(Proof::Password(claims.revision), Proof::CredentialPassword);
@@ -168,6 +177,13 @@ pub(crate) fn has_newer_token(headers: &HeaderMap, auth: &Auth) -> bool {
         None => Some(Payload::unverified(text(value))?.revision()),
     });
     claimed >= Some(auth.revision())
+}
+
+/// Returns the ID of the renewable login that the token claims.
+pub(crate) fn claimed_login(headers: &HeaderMap) -> Option<u64> {
+    // Every request gets here, so other tokens are not decoded.
+    let token = token_header(headers).filter(|it| text(it).starts_with(PREFIX_WITH_LOGIN))?;
+    Some(parse(token)?.claimed_login()?.id)
 }
 
 pub(crate) fn has_token(headers: &HeaderMap) -> bool {

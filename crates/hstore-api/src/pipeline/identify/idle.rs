@@ -79,6 +79,7 @@ mod tests {
             revision: AuthRevision(1),
             expires_s: u64::MAX,
             origin: Some(Origin {
+                login: None,
                 issued_s: 1000,
                 credential: None,
             }),

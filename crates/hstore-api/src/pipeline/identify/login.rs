@@ -75,6 +75,7 @@ impl Logins {
         let origin = Origin {
             issued_s: identity::now_s(),
             credential: credential.map(|listed| listed.id),
+            login: None,
         };
         let claims = Claims {
             name: name.into(),

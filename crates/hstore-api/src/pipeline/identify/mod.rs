@@ -5,5 +5,6 @@ pub(crate) mod idle;
 pub(crate) mod jwt;
 pub(crate) mod login;
 pub(crate) mod password;
+pub(crate) mod sign_out;
 pub(crate) mod throttle;
 pub(crate) mod token;

@@ -14,13 +14,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Buf as _;
 use hmac::{Hmac, Mac as _};
-use hstore_core::auth::TokenKey;
+use hstore_core::auth::{Login, TokenKey};
 use hstore_core::id::{AuthRevision, ClusterId};
 use sha2::Sha256;
 
-/// The prefixes of the formats without and with an [`Origin`]. The signature covers them.
+/// The prefixes of the formats without an [`Origin`], with one, and with a [`Login`] in that. The
+/// signature covers them.
 const PREFIX: &str = "hst2.";
 const PREFIX_WITH_ORIGIN: &str = "hst3.";
+pub(super) const PREFIX_WITH_LOGIN: &str = "hst4.";
 
 /// An upper bound on the base64 encoding of the header, the longest user name and the signature.
 const TOKEN_BYTES_MAX: usize = 1024;
@@ -45,6 +47,8 @@ pub(crate) struct Origin {
     pub(crate) issued_s: u64,
     /// The credential whose password was presented, or `None` for the user's own password.
     pub(crate) credential: Option<u64>,
+    /// Set if the token can be renewed and ended. The previous release refuses such a token.
+    pub(crate) login: Option<Login>,
 }
 
 /// A parsed token whose signature has not been verified.
@@ -63,6 +67,10 @@ impl Claims {
         if let Some(origin) = self.origin {
             body.extend(origin.issued_s.to_be_bytes());
             body.extend(origin.credential.unwrap_or(0).to_be_bytes());
+            if let Some(login) = origin.login {
+                body.extend(login.id.to_be_bytes());
+                body.extend(login.checked.to_be_bytes());
+            }
         }
         body.extend(self.name.as_bytes());
         let signature = signer(key, cluster, self.prefix(), &body)
@@ -74,7 +82,11 @@ impl Claims {
     }
 
     fn prefix(&self) -> &'static str {
-        self.origin.map_or(PREFIX, |_| PREFIX_WITH_ORIGIN)
+        match self.origin {
+            None => PREFIX,
+            Some(Origin { login: None, .. }) => PREFIX_WITH_ORIGIN,
+            Some(_) => PREFIX_WITH_LOGIN,
+        }
     }
 }
 
@@ -84,7 +96,8 @@ impl Token {
         if text.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let with_origin = text.strip_prefix(PREFIX_WITH_ORIGIN);
+        let with_login = text.strip_prefix(PREFIX_WITH_LOGIN);
+        let with_origin = with_login.or(text.strip_prefix(PREFIX_WITH_ORIGIN));
         let (body, signature) = with_origin.or(text.strip_prefix(PREFIX))?.split_once('.')?;
         let body = URL_SAFE_NO_PAD.decode(body).ok()?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
@@ -96,6 +109,13 @@ impl Token {
             Some(_) => Some(Origin {
                 issued_s: number()?,
                 credential: Some(number()?).filter(|id| *id != 0),
+                login: match with_login {
+                    Some(_) => Some(Login {
+                        id: number()?,
+                        checked: number()?,
+                    }),
+                    None => None,
+                },
             }),
             None => None,
         };
@@ -121,6 +141,11 @@ impl Token {
     /// Returns the unverified end of the lifetime, in seconds since the Unix epoch.
     pub(crate) fn claimed_expiry(&self) -> u64 {
         self.claims.expires_s
+    }
+
+    /// Returns the unverified login.
+    pub(crate) fn claimed_login(&self) -> Option<Login> {
+        self.claims.origin?.login
     }
 
     /// Returns the unverified time of issue, and a number that identifies the token.
@@ -171,6 +196,7 @@ mod tests {
     #[test]
     fn origin_is_signed_and_cannot_be_dropped() {
         let origin = Some(Origin {
+            login: None,
             issued_s: 5,
             credential: Some(6),
         });

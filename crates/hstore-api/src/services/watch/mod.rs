@@ -131,7 +131,7 @@ impl WatchService {
         let lost = access_lost(
             self.node.clone(),
             AccessLevel::Keys,
-            connection.caller.clone(),
+            Arc::clone(&connection),
             token,
         );
         let body = request.into_inner();

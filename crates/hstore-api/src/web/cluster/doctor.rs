@@ -23,7 +23,7 @@ pub(super) async fn doctor(ctx: RequestContext) -> HttpResult {
     };
     let cluster = ctx.hub.describe().await;
     // Authentication may have been enabled, or a certificate revoked, during the wait.
-    super::caller::principal(&ctx)?;
+    super::caller::principal(&ctx, &ctx.node().auth())?;
     let token = CallerToken::new(&ctx).await?;
     let client = client(&ctx, token).map_err(|error| Problem::new(error.code(), error))?;
     let facts = gather(&client, Some(cluster), Vec::new(), &[]).await;

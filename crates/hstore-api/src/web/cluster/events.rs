@@ -1,8 +1,10 @@
 //! `GET /cluster/events`: streams cluster status as server-sent events.
 //!
 //! - `state`: the full status, sent first.
-//! - `leader_state`: this node's role, term and leader, whenever they change.
+//! - `standing`: this node's role, term and leader, whenever they change.
 //! - `change`: the difference from the last status sent.
+//! - `heartbeat`: the members were polled, and nothing has changed.
+//! - `caller`: the result of `/cluster/whoami`, after the first status and whenever it changes.
 //! - `end`: the error, if the subscriber is no longer authorized.
 //!
 //! A slow subscriber skips intermediate states instead of falling behind.
@@ -11,13 +13,16 @@ use std::sync::Arc;
 
 use futures::{Stream, stream};
 use hstore_core::error::ErrorCode;
+use hstore_core::id::AuthRevision;
 use hyper::HeaderMap;
 use serde_json::{Value, json};
 
+use super::caller::describe;
 use super::hub::{Subscription, now_ms};
 use super::status_json::ClusterView;
 use crate::dispatch::Dispatcher;
 use crate::methods::AccessLevel;
+use crate::pipeline::identify::identity::identify;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::sse::{self, Event};
@@ -33,8 +38,14 @@ pub(super) async fn events(ctx: RequestContext) -> HttpResult {
         dispatcher: ctx.service.dispatcher.clone(),
         headers: ctx.service.headers.clone(),
         last_sent: None,
+        caller: Value::Null,
+        checked_at: None,
     };
-    Ok(sse::response(ctx.node(), subscriber.events()))
+    Ok(sse::response(
+        ctx.node(),
+        subscriber.events(),
+        sse::HEARTBEAT,
+    ))
 }
 
 struct Subscriber {
@@ -43,6 +54,9 @@ struct Subscriber {
     dispatcher: Dispatcher,
     headers: HeaderMap,
     last_sent: Option<Arc<ClusterView>>,
+    /// The last `caller` event, and the auth revision and state at which it was last compared.
+    caller: Value,
+    checked_at: Option<(AuthRevision, bool)>,
 }
 
 /// `None` after the final event.
@@ -59,6 +73,9 @@ impl Subscriber {
 
     /// Returns the next event and whether more may follow, or `None` if the node has stopped.
     async fn next(&mut self) -> Option<(Event, bool)> {
+        if let Some(caller) = self.changed_caller() {
+            return Some((event("caller", caller), true));
+        }
         loop {
             let state = &mut self.subscription.leader_state;
             tokio::select! {
@@ -86,10 +103,37 @@ impl Subscriber {
                 self.subscription.leader_state.mark_unchanged();
                 return Some((event("state", view.to_json()), true));
             };
-            if let Some(change) = view.diff(&previous) {
-                return Some((event("change", change), true));
-            }
+            // The connection's own heartbeat would continue if this node stopped polling.
+            let change = view.diff(&previous).map(|change| event("change", change));
+            return Some((
+                change.unwrap_or_else(|| event("heartbeat", json!({}))),
+                true,
+            ));
         }
+    }
+
+    fn changed_caller(&mut self) -> Option<Value> {
+        self.last_sent.as_ref()?;
+        let node = self.dispatcher.node();
+        let auth = node.auth();
+        // Enabling authentication does not advance the revision.
+        let state = (auth.revision(), auth.is_enabled());
+        if self.checked_at.replace(state) == Some(state) {
+            return None;
+        }
+        // A caller who has lost access gets `end` instead.
+        let principal = identify(
+            self.dispatcher.caller(),
+            &self.headers,
+            node.cluster_id(),
+            &auth,
+        );
+        let principal = principal.ok().filter(|it| auth.check_user(it).is_ok())?;
+        let caller = describe(&auth, &principal);
+        (caller != self.caller).then(|| {
+            self.caller = caller.clone();
+            caller
+        })
     }
 
     fn leader_json(&mut self) -> Value {

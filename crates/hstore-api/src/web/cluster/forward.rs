@@ -55,7 +55,7 @@ impl CallerToken {
         let headers = &ctx.service.headers;
         let token = headers.get(metadata::TOKEN);
         let token = token.or_else(|| headers.get(metadata::AUTHORIZATION));
-        let token = match renew(ctx) {
+        let token = match renew(ctx).await? {
             Some(renewed) => renewed.parse().ok(),
             None => token.and_then(|token| MetadataValue::try_from(token.as_bytes()).ok()),
         };
@@ -74,14 +74,29 @@ impl CallerToken {
 
 /// Returns the caller's login token as if it were issued now, with the same rights and expiry. This
 /// node has just accepted it, but another member has not seen it in use, and would refuse it as idle.
-fn renew(ctx: &RequestContext) -> Option<String> {
-    let auth = ctx.node().auth();
+async fn renew(ctx: &RequestContext) -> Result<Option<String>, Status> {
     let cluster = ctx.node().cluster_id();
-    let key = auth.token_key()?;
-    let token = parse(token_header(&ctx.service.headers)?)?;
-    let mut claims = token.verify(&key, cluster, now_s())?;
-    claims.origin.as_mut()?.issued_s = now_s();
-    Some(claims.sign(&key, cluster))
+    let key = ctx.node().auth().token_key();
+    let token = token_header(&ctx.service.headers).and_then(parse);
+    let verified = key
+        .zip(token)
+        .and_then(|(key, it)| Some((key, it.verify(&key, cluster, now_s())?)));
+    let Some((key, mut claims)) = verified else {
+        return Ok(None);
+    };
+    let Some(origin) = &mut claims.origin else {
+        return Ok(None);
+    };
+    origin.issued_s = now_s();
+    // A member of the previous release knows no renewable logins.
+    origin.login = None;
+    let jwt_key = ctx.service.dispatcher.caller().jwt_key.clone();
+    Ok(Some(
+        match jwt_key.filter(|_| origin.credential.is_none()) {
+            Some(key) => jwt::issue(&claims, key).await?,
+            None => claims.sign(&key, cluster),
+        },
+    ))
 }
 
 /// Returns a token for the user of the caller's certificate, if authentication is enabled.

@@ -4,6 +4,7 @@
 
 use futures::FutureExt as _;
 use hstore_client::MemberRef;
+use hstore_core::error::ErrorCode;
 use hstore_core::id::NodeId;
 use hstore_core::settings::{NodeType, SettingKey};
 use hstore_proto::etcdserverpb::MemberPromoteRequest;
@@ -79,7 +80,9 @@ pub(super) async fn perform(ctx: RequestContext, action: Action) -> HttpResult {
             match connect_if_remote(&ctx, id).await? {
                 None => stop_local(&ctx, call).await?,
                 Some(member) => {
-                    let result = stop_remote(&ctx, &member, call).await;
+                    let result = stop_remote(&ctx, &member, call)
+                        .await
+                        .map_err(after_sending);
                     let name = format!("POST /cluster/nodes/{{id}}/{}", action.as_str());
                     let service = &ctx.service;
                     let error = result.as_ref().err().map(|it| it.code);
@@ -97,6 +100,19 @@ pub(super) async fn perform(ctx: RequestContext, action: Action) -> HttpResult {
     }
     let body = json!({"node": id.0, "done": action.as_str()});
     Ok(json_response(&body))
+}
+
+/// A member that was reached, and then failed to respond, may have acted on the request.
+fn after_sending(problem: Problem) -> Problem {
+    if problem.code != ErrorCode::Unreachable {
+        return problem;
+    }
+    let cause = "the member got the request, but did not respond";
+    Problem::with_remedy(
+        ErrorCode::OutcomeUnknown,
+        cause,
+        "Check its state before you repeat this.",
+    )
 }
 
 /// Stops, kills or restarts this node.

@@ -6,7 +6,7 @@
 //! - An endpoint requires a quorum only if the underlying operation does.
 //! - Mutating endpoints require the root role and reject cross-origin requests.
 
-mod caller;
+pub(super) mod caller;
 mod doctor;
 mod events;
 mod forward;

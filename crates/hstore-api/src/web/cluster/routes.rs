@@ -76,7 +76,7 @@ const STOP_CHECK: &[Success] = &[ok("The result.", &[JSON], schema::stop_check)]
 const DONE: &[Success] = &[ok("The action succeeded.", &[JSON], schema::action_result)];
 const FILE: &[Success] = &[ok("The snapshot file.", &[BYTES], binary)];
 const EVENTS: &[Success] = &[ok(
-    "A stream of `state`, `standing`, `change` and `end` events.",
+    "A stream of `state`, `standing`, `change`, `heartbeat`, `caller` and `end` events.",
     &[EVENT_STREAM],
     binary,
 )];
@@ -97,7 +97,11 @@ const HEALTH: &[Success] = &[
 ];
 
 const NO_NODE: &[ErrorCode] = &[ErrorCode::NodeNotFound];
-const FORWARD_ERRORS: &[ErrorCode] = &[ErrorCode::NodeNotFound, ErrorCode::Unreachable];
+const FORWARD_ERRORS: &[ErrorCode] = &[
+    ErrorCode::NodeNotFound,
+    ErrorCode::OutcomeUnknown,
+    ErrorCode::Unreachable,
+];
 const START_ERRORS: &[ErrorCode] = &[ErrorCode::DataInUse];
 const STANDBY_ERRORS: &[ErrorCode] = &[
     ErrorCode::ClusterUnhealthy,

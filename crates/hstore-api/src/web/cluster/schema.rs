@@ -58,6 +58,9 @@ pub(super) fn caller() -> Value {
         "auth_enabled": {"type": "boolean"},
         "may_administer": {"type": "boolean"},
         "may_back_up": {"type": "boolean"},
+        "readable": {"type": "array", "description":
+            "The ascending ranges of keys, each with `key` and `range_end` as in the gateway."},
+        "writable": {"type": "array"},
     });
     object(
         &["user", "auth_enabled", "may_administer", "may_back_up"],

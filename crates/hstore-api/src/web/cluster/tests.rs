@@ -88,8 +88,16 @@ async fn events_stream_state_then_changes_until_node_stops() {
     let (name, state) = next().await;
     assert_eq!((&name[..], &state["leader"]), ("state", &Value::from(1)));
     assert_eq!(state["elections"][0]["leader"], 1);
+    let (name, caller) = next().await;
+    assert_eq!(
+        (&name[..], &caller["may_administer"]),
+        ("caller", &Value::from(true))
+    );
     // The statistics change every second, which triggers a `change` event.
-    let (name, change) = next().await;
+    let (mut name, mut change) = next().await;
+    while name == "heartbeat" {
+        (name, change) = next().await;
+    }
     assert_eq!(&name[..], "change");
     assert_eq!(change["members"][0]["id"], 1);
     assert!(change.get("cluster").is_none(), "{change}");

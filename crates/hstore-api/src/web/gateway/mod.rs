@@ -44,6 +44,7 @@ use self::routes::TABLE;
 use self::splitter::Splitter;
 pub(super) use self::upgrade::is_websocket;
 pub(crate) use self::upgrade::{MESSAGE_BYTES_MAX, Upgrade};
+use super::denial;
 use super::local_call::{self, LocalCall};
 use crate::dispatch::Dispatcher;
 use crate::methods::Method;
@@ -153,7 +154,8 @@ impl Call {
         };
         let body = self.dispatcher.read_body(source).await?;
         let message = self.transcode(body).await?;
-        self.send(Body::new(Full::new(message)), turn).await
+        self.send(Body::new(Full::new(message.clone())), &message, turn)
+            .await
     }
 
     /// Runs the call on the messages of `source` as they arrive. An invalid first message fails
@@ -170,8 +172,10 @@ impl Call {
         if !self.method.streams_requests() {
             let started = timeout(BODY_TIMEOUT, start).await;
             let (first, _) = started.map_err(|_elapsed| timed_out())??;
-            let body = Full::new(first.unwrap_or_default());
-            return self.send(Body::new(body), turn).await;
+            let first = first.unwrap_or_default();
+            return self
+                .send(Body::new(Full::new(first.clone())), &first, turn)
+                .await;
         }
         let (first, splitter) = start.await?;
         let rest = stream::try_unfold((self.clone(), splitter), |(call, mut splitter)| async {
@@ -179,7 +183,8 @@ impl Call {
             Ok::<_, Status>(message.map(|message| (message, (call, splitter))))
         });
         let frames = stream::iter(first.map(Ok)).chain(rest).map_ok(Frame::data);
-        self.send(Body::new(StreamBody::new(frames)), turn).await
+        self.send(Body::new(StreamBody::new(frames)), &Bytes::new(), turn)
+            .await
     }
 
     /// Authorizes the call and waits for its turn.
@@ -187,7 +192,8 @@ impl Call {
         let level = self.method.access;
         self.dispatcher
             .authorize_http(level, &self.headers, self.method.path)
-            .await?;
+            .await
+            .map_err(|error| denial::of_level(error, level))?;
         let Some(turns) = self.turns.clone() else {
             return Ok(None);
         };
@@ -214,9 +220,11 @@ impl Call {
         }
     }
 
+    /// Sends `messages`. A denial names the missing permission if `first` has the request.
     async fn send(
         &self,
         messages: Body,
+        first: &Bytes,
         turn: Option<OwnedSemaphorePermit>,
     ) -> Result<Response<Body>, Status> {
         let mut request = local_call::build_request(LocalCall {
@@ -228,7 +236,11 @@ impl Call {
         request.extensions_mut().insert(render::LIST_COST);
         let response = match local_call::send(&self.dispatcher, request).await {
             Ok(response) => response,
-            Err(status) => return Ok(self.refusal(&status)),
+            Err(status) => {
+                let path = self.method.path;
+                let status = denial::of_call(status, &self.dispatcher, &self.headers, path, first);
+                return Ok(self.refusal(&status));
+            }
         };
         let output = self.method.descriptor().output();
         if self.method.streams_responses() {

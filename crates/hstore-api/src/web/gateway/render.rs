@@ -26,7 +26,7 @@ use crate::methods::decoded_bytes;
 use crate::pipeline::admit::response::ListCost;
 use crate::pipeline::meter::call_metrics::MeteredBody;
 use crate::web::local_call::MessageReader;
-use crate::web::problem::{Problem, set_retry_after};
+use crate::web::problem::{Problem, set_retry_headers};
 use crate::web::response::{JSON, json_response, ok_response};
 
 /// Larger responses are serialized on a blocking thread to avoid stalling the runtime.
@@ -118,7 +118,7 @@ pub(super) fn error(status: &Status) -> Response<Body> {
     let body = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
     let mut response = ok_response(JSON, body);
     *response.status_mut() = http_status(status.code());
-    set_retry_after(response.headers_mut(), status::read(status).code);
+    set_retry_headers(response.headers_mut(), status::read(status).code);
     for name in [metadata::CODE, metadata::DETAIL, metadata::SUBCODE] {
         let value = status
             .metadata()

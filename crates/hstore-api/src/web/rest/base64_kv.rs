@@ -114,6 +114,14 @@ fn may_be_misread(problem: &Problem) -> bool {
     )
 }
 
+/// Returns the key in the path, which is literal by default. A URL cannot hold `.` or `..` that way.
+pub(super) fn path_key(ctx: &RequestContext) -> Result<Bytes, Problem> {
+    match ctx.params.choice(ENCODING) {
+        Some(BASE64) => decoded_key(ctx),
+        _literal => Ok(ctx.key()),
+    }
+}
+
 /// Decodes the key in the path, from the standard or the URL-safe alphabet.
 fn decoded_key(ctx: &RequestContext) -> Result<Bytes, Problem> {
     let text = String::from_utf8_lossy(&ctx.key()).replace('-', "+");

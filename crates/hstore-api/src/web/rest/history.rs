@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::base64_kv::path_key;
 use super::entry::set_bytes;
 use super::read::{await_revision, set_revision};
 use crate::services::revisions::stamps;
@@ -44,7 +45,7 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
     };
     let mut pager = HistoryPager {
         service: ctx.service.clone(),
-        key: ctx.key(),
+        key: path_key(&ctx)?,
         node: ctx.node().clone(),
         stamps: Vec::new(),
         before: ctx.params.number("before").unwrap_or_default(),
@@ -53,7 +54,7 @@ pub(super) async fn history(ctx: RequestContext) -> HttpResult {
     };
     let first = pager.next().await?;
     let revision = first.revision;
-    let preamble = render_preamble(&ctx.key(), &first);
+    let preamble = render_preamble(&path_key(&ctx)?, &first);
     let opening = Frame::data(render_page(&first, Some(preamble), &pager));
     let rest = stream::try_unfold(pager, async |mut pager| {
         if pager.remaining == 0 {

@@ -65,7 +65,7 @@ async fn writes_honor_a_key_and_other_routes_ignore_it() {
         let path = path.replace("{*key}", "k").replace(['{', '}'], "");
         let request = format!("{} {path}", verb.as_str());
         if !WRITES.iter().any(|(write, _)| write.starts_with(&request)) {
-            let prefixes = ["/cluster", "/functions"];
+            let prefixes = ["/cluster", "/functions", "/login", "/plans"];
             assert!(prefixes.iter().any(|it| path.starts_with(it)), "{request}");
         }
     }

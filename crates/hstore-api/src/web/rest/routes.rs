@@ -25,8 +25,8 @@ const KEY: &[Param] = &[Param::path(
 const KEY_ENCODING: &[Param] = &[Param::query(
     base64_kv::ENCODING,
     Kind::Choice(&["literal", base64_kv::BASE64]),
-    "The form of the key in the path. By default, a read tries the literal key and then its \
-     base64 decoding, and a delete takes the literal key.",
+    "The form of the key in the path. It is literal by default, but a read under `/v0` then also \
+     tries its base64 decoding.",
 )];
 
 const UNSIGNED: Kind = Kind::Number(0, i64::MAX);
@@ -112,6 +112,12 @@ const TTL: &[Param] = &[Param::query(
     "Delete the key this many seconds after this write.",
 )];
 
+const KEEP_TTL: &[Param] = &[Param::query(
+    write::KEEP_TTL,
+    Kind::Flag,
+    "Keep the key's lease, which an update otherwise removes.",
+)];
+
 const FUNCTION: &[Param] = &[Param::path("name", Kind::Bytes, "The function's name.")];
 
 const LEASE: &[Param] = &[Param::query(
@@ -132,6 +138,11 @@ const WATCH_PARAMS: &[Param] = &[
         "cluster",
         Kind::Bytes,
         "Fail unless the node belongs to this cluster, as reported in the `open` event.",
+    ),
+    Param::query(
+        "heartbeat_ms",
+        Kind::Number(1000, 15_000),
+        "Send a comment after this much silence, instead of after 15 seconds.",
     ),
     Param::header("Last-Event-ID", "Resume after this event."),
 ];
@@ -329,13 +340,13 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::post("/update", handler!(write::update))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Update an existing key.")
-        .with_params(&[TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
+        .with_params(&[TTL, KEEP_TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(PAIR)
         .responses(WRITTEN, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::put("/update/{*key}", handler!(write::update_body))
         .requires(AccessLevel::Keys, WRITE_CALLS)
         .description("Update an existing key, using the raw body as its value.")
-        .with_params(&[KEY, LEASE, TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
+        .with_params(&[KEY, LEASE, TTL, KEEP_TTL, CONDITION, IDEMPOTENCY, TIMEOUT])
         .body(ANY_BYTES)
         .responses(WRITTEN, &[WRITE_ERRORS, MISSING, CONFLICTS]),
     Route::post("/change/{*key}", handler!(change::change))
@@ -365,7 +376,7 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::get("/watch/{*key}", handler!(watch::watch))
         .requires(AccessLevel::Keys, &[WATCH.path])
         .description("Watch a key, or every key with a prefix.")
-        .with_params(&[KEY, AS_PREFIX, WATCH_PARAMS, TIMEOUT])
+        .with_params(&[KEY, KEY_ENCODING, AS_PREFIX, WATCH_PARAMS, TIMEOUT])
         .responses(EVENTS, &[READ_ERRORS, &[ErrorCode::ClusterMismatch]])
         .no_fuzzing(),
     Route::get("/api/{*key}", handler!(document::get))
@@ -409,7 +420,7 @@ pub(in crate::web) const TABLE: &[Route] = &[
     Route::get("/history/{*key}", handler!(history::history))
         .requires(AccessLevel::Keys, &[HISTORY.path])
         .description("Read a key's retained history, including deletions, newest first.")
-        .with_params(&[KEY, HISTORY_PARAMS, TIMEOUT])
+        .with_params(&[KEY, KEY_ENCODING, HISTORY_PARAMS, TIMEOUT])
         .responses(RECORDS, &[READ_ERRORS]),
     Route::get("/changes", handler!(changes::changes))
         .requires(AccessLevel::Keys, &[RANGE.path])

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
+use hstore_core::auth::Access;
 use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Revision};
 use hstore_core::key::KeyRange;
@@ -21,8 +22,11 @@ use hstore_proto::status;
 use hyper::HeaderMap;
 use serde_json::{Value, json};
 
+use super::base64_kv::path_key;
 use super::entry::Entry;
 use super::read::{await_revision, set_revision, to_wire};
+use crate::web::cluster::caller::principal;
+use crate::web::denial::require;
 use crate::web::problem::{HttpResult, Problem};
 use crate::web::request::RequestContext;
 use crate::web::service::Responses;
@@ -39,11 +43,12 @@ pub(super) async fn watch(ctx: RequestContext) -> HttpResult {
         Some(last_id) => last_id.saturating_add(1),
         None => ctx.params.number("rev").unwrap_or_default(),
     };
-    let (key, range_end) = if ctx.params.flag("prefix") {
-        to_wire(KeyRange::prefix(&ctx.key()))
+    let keys = if ctx.params.flag("prefix") {
+        KeyRange::prefix(&path_key(&ctx)?)
     } else {
-        (require_key(ctx.key())?, Bytes::new())
+        KeyRange::One(require_key(path_key(&ctx)?)?)
     };
+    let (key, range_end) = to_wire(keys.clone());
     let create = WatchCreateRequest {
         key,
         range_end,
@@ -59,6 +64,8 @@ pub(super) async fn watch(ctx: RequestContext) -> HttpResult {
         return Err(Problem::new(ErrorCode::ShuttingDown, message));
     };
     if created.canceled {
+        let auth = ctx.node().auth();
+        require(&auth, &principal(&ctx, &auth)?, Access::Read, &keys)?;
         return Err(cancel_error(&created));
     }
     // Report compaction as an HTTP error. After an error event, a browser would reconnect forever.
@@ -71,7 +78,9 @@ pub(super) async fn watch(ctx: RequestContext) -> HttpResult {
     let revision = created.header.as_ref().map_or(0, |header| header.revision);
     let last_id = if start > 0 { start - 1 } else { revision };
     let events = event_stream(responses, ctx.node().cluster_id(), revision, last_id);
-    let mut response = sse::response(ctx.node(), events);
+    let heartbeat = ctx.params.number("heartbeat_ms").map(i64::unsigned_abs);
+    let heartbeat = heartbeat.map_or(sse::HEARTBEAT, std::time::Duration::from_millis);
+    let mut response = sse::response(ctx.node(), events, heartbeat);
     set_revision(response.headers_mut(), revision);
     Ok(response)
 }

@@ -32,6 +32,8 @@ use crate::web::request::RequestContext;
 use crate::web::response::json_response;
 use crate::web::service::{DELETE, PUT, TXN};
 
+pub(super) const KEEP_TTL: &str = "keep_ttl";
+
 /// The remedies for a missing key.
 const NOTHING_DELETED: &str = "Nothing was deleted. Check the key's name.";
 const NOTHING_UPDATED: &str = "Create it with /write.";
@@ -112,14 +114,22 @@ pub(super) async fn put(
     missing: OnMissing,
 ) -> Result<i64, Problem> {
     let options = options::parse(ctx, pair.ttl)?;
-    if pair.lease != 0 && options.as_ref().is_some_and(|it| it.ttl_s.is_some()) {
+    let has_ttl = options.as_ref().is_some_and(|it| it.ttl_s.is_some());
+    if pair.lease != 0 && has_ttl {
         return Err(Problem::invalid("ttl cannot be combined with lease"));
+    }
+    let keeps_ttl = ctx.params.flag(KEEP_TTL);
+    if keeps_ttl && (pair.lease != 0 || has_ttl) {
+        return Err(Problem::invalid(
+            "keep_ttl cannot be combined with ttl or lease",
+        ));
     }
     let key = pair.key.clone();
     let request = PutRequest {
         key: pair.key,
         value: pair.value,
         lease: pair.lease,
+        ignore_lease: keeps_ttl,
         ..PutRequest::default()
     };
     if condition == Condition::Always {

@@ -28,6 +28,7 @@ async fn every_route_evaluates_or_refuses_a_false_condition() {
         }
         let path = route.path.replace("{*key}", "k").replace(['{', '}'], "");
         let path = path.replace("/nodes/id", "/nodes/99");
+        let path = path.replace("/plans/id", "/plans/99");
         let body: &[u8] = match route.path {
             "/write" | "/update" => br#"{"key":"k","value":"2"}"#,
             "/v0/kv" => br#"{"key":"aw==","value":"Mg=="}"#,

@@ -7,5 +7,6 @@ mod forwarding;
 mod framing;
 mod gateway;
 mod input;
+mod outcomes;
 mod takeover;
 mod usage;

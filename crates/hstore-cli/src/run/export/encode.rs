@@ -11,10 +11,10 @@ use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use hstore_plan::records;
 use hstore_term::escape::is_unprintable;
 
 use crate::args::ExportFormat;
-use crate::jsonl::{self, TEXT_FIELD};
 use crate::run::import::{
     self, CSV_HEADER, ENV_HEADER, INDICATORS_MAX, RECORD_BYTES_MAX, YAML_HEADER,
 };
@@ -82,7 +82,7 @@ impl Encoder {
                 return Err("it is empty without the prefix; omit --strip-prefix");
             }
             ExportFormat::Jsonl => {
-                jsonl::write(&mut self.buffer, key, value, ttl);
+                records::write(&mut self.buffer, key, value, ttl);
                 if std::mem::take(&mut self.is_empty) {
                     mark_as_text(&mut self.buffer, false);
                 }
@@ -195,14 +195,13 @@ impl Encoder {
 /// The first record decides whether `import` takes the file for the output of etcd or Consul.
 fn mark_as_text(line: &mut Vec<u8>, is_in_array: bool) {
     if import::looks_encoded(line, is_in_array) {
-        line.truncate(line.len() - "}\n".len());
-        line.extend(format!(",\"{TEXT_FIELD}\":true}}\n").bytes());
+        records::mark_as_text(line);
     }
 }
 
 fn json(key: &[u8], value: &[u8], ttl: Option<Duration>, is_first: bool) -> Vec<u8> {
     let mut record = Vec::new();
-    jsonl::write(&mut record, key, value, ttl);
+    records::write(&mut record, key, value, ttl);
     if is_first {
         mark_as_text(&mut record, true);
     }

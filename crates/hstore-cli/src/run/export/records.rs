@@ -3,12 +3,12 @@
 //! Invariant: without an option, an import of the output leaves neither a lock without a holder, nor
 //! a permanent copy of an expiring key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use hstore_client::{Client, ErrorCode, KeyValue};
+use hstore_client::{Client, KeyValue};
 use hstore_core::concurrency::is_contender;
+use hstore_plan::remaining_ttls;
 
 use super::choose_format;
 use super::encode::Encoder;
@@ -17,9 +17,6 @@ use crate::failure::Failure;
 use crate::render::View;
 use crate::run::selection::is_folder;
 use crate::text;
-
-/// The number of leases that are looked up at a time.
-const LOOKUPS_MAX: usize = 64;
 
 /// The policy for keys that have a lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,28 +80,7 @@ impl Records {
         pairs: &[KeyValue],
     ) -> Result<(), Failure> {
         if self.policy == Leased::WithTtl && self.encoder.holds_ttl() {
-            let leases: BTreeSet<_> = pairs
-                .iter()
-                .map(|it| it.lease)
-                .filter(|it| *it != 0)
-                .collect();
-            let look_up = async |id| match client.lease(id, false).await {
-                Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(None),
-                // The key of a lease that has ended since the export's revision expires at once.
-                found => found.map(|it| {
-                    let remaining = it.map(|it| it.remaining).unwrap_or_default();
-                    Some((id, remaining.max(Duration::from_secs(1))))
-                }),
-            };
-            let found = stream::iter(leases)
-                .map(look_up)
-                .buffer_unordered(LOOKUPS_MAX);
-            self.ttls = found
-                .try_collect::<Vec<_>>()
-                .await?
-                .into_iter()
-                .flatten()
-                .collect();
+            self.ttls = remaining_ttls(client, pairs).await?;
         }
         self.push(pairs)
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hstore_core::concurrency::is_contender;
 use hstore_core::limits::LEASE_TTL_MAX_S;
+use hstore_plan::records::{TEXT_FIELD, TTL_FIELD};
 
 use super::sink::{Expiry, Sink, excerpt, utf8};
 use crate::args::{Import, Risk};
-use crate::jsonl::{TEXT_FIELD, TTL_FIELD};
 use crate::text::from_base64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,6 @@
 //!
 //! Storing a pair again changes only its revision, so an incomplete import is safe to rerun.
 
-mod absent;
 mod csv;
 mod directory;
 mod env;
@@ -18,14 +17,13 @@ mod ini;
 mod json;
 mod lines;
 mod origin;
+mod planned;
 mod preview;
 mod properties;
 mod reader;
 mod sink;
-mod sorted;
 mod source;
 mod store;
-mod sync;
 #[cfg(test)]
 mod tests;
 mod toml;
@@ -89,10 +87,8 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
         .stack_size(READER_STACK_BYTES)
         .spawn(move || origin.read(&reader_args, &prefixes, &sender))
         .map_err(|error| Failure::io("reader thread", error))?;
-    if args.sync {
-        return sync::run(context, args, &prefix, items, reader).await;
-    } else if args.if_absent {
-        return absent::run(context, args, items, reader).await;
+    if args.sync || args.if_absent {
+        return planned::run(context, args, &prefix, items, reader).await;
     }
     let mut importer = Importer {
         client,

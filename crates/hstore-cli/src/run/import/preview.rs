@@ -2,9 +2,10 @@
 
 use std::io::{self, Write as _};
 
+use hstore_plan::records;
+
 use super::sink::{Pair, excerpt};
 use crate::args::Format;
-use crate::jsonl;
 use crate::run::output;
 
 /// The number of pairs that the table shows.
@@ -18,7 +19,7 @@ pub(super) fn print(format: Format, printed: u64, pairs: &[Pair]) -> io::Result<
     let mut text = Vec::new();
     for (index, pair) in (printed..).zip(pairs) {
         match format {
-            Format::Raw => jsonl::write(&mut text, &pair.key, &pair.value, pair.ttl),
+            Format::Raw => records::write(&mut text, &pair.key, &pair.value, pair.ttl),
             Format::Table if index < ROWS_MAX => {
                 writeln!(
                     text,

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use hstore_client::etcdserverpb::{PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
 use hstore_client::{Client, ErrorCode, Revision};
+use hstore_plan::{Leases, existing};
 
 use super::sink::{Batch, Pair};
 use crate::denied;
 use crate::failure::Failure;
-use crate::run::plan::existing;
 use crate::run::ttl;
 
 pub(super) struct BatchOutcome {
@@ -54,7 +54,7 @@ pub(super) async fn store(client: Client, batch: Batch, keeps_ttl: bool) -> Batc
                 let remaining: usize = part.len() + parts.iter().map(Vec::len).sum::<usize>();
                 let error = denied::explain(error, || {
                     let last = part.last().unwrap_or(first).line;
-                    let needs = denied::permission("write", &first.key, false);
+                    let needs = hstore_term::denial::permission("write", &first.key, false);
                     Some(format!(
                         "{needs} and on any other key in lines {} to {last}",
                         first.line
@@ -124,7 +124,7 @@ async fn put_permanent(client: &Client, pairs: &[&Pair], keeps_ttl: bool) -> Res
 /// Stores pairs. An existing key keeps its lease or stays permanent, and a new one gets its TTL.
 async fn put_keeping_leases(client: &Client, pairs: &[&Pair]) -> Result<(), Failure> {
     let keys: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
-    let mut leases = ttl::Leases::default();
+    let mut leases = Leases::default();
     loop {
         let found = existing(client, &keys, Revision(0)).await?;
         let mut request = TxnRequest::default();
@@ -155,7 +155,7 @@ async fn put_keeping_leases(client: &Client, pairs: &[&Pair]) -> Result<(), Fail
             Ok(_) => {}
             // A short lease can end during a failover.
             Err(error) if error.code() == ErrorCode::LeaseNotFound => {
-                leases = ttl::Leases::default();
+                leases = Leases::default();
             }
             Err(error) => return Err(error.into()),
         }

@@ -76,7 +76,7 @@ fn needs(request: &TxnRequest) -> String {
     let reads = request
         .compare
         .iter()
-        .map(|compare| denied::permission("read", &compare.key, false));
+        .map(|compare| hstore_term::denial::permission("read", &compare.key, false));
     let operations = request
         .success
         .iter()
@@ -84,12 +84,16 @@ fn needs(request: &TxnRequest) -> String {
         .filter_map(|op| {
             Some(match op.request.as_ref()? {
                 Request::RequestRange(get) => {
-                    denied::permission("read", &get.key, !get.range_end.is_empty())
+                    hstore_term::denial::permission("read", &get.key, !get.range_end.is_empty())
                 }
-                Request::RequestPut(put) => denied::permission("write", &put.key, false),
-                Request::RequestDeleteRange(delete) => {
-                    denied::permission("write", &delete.key, !delete.range_end.is_empty())
+                Request::RequestPut(put) => {
+                    hstore_term::denial::permission("write", &put.key, false)
                 }
+                Request::RequestDeleteRange(delete) => hstore_term::denial::permission(
+                    "write",
+                    &delete.key,
+                    !delete.range_end.is_empty(),
+                ),
                 Request::RequestTxn(nested) => needs(nested),
             })
         });

@@ -136,6 +136,10 @@ pub(crate) struct AuthUser {
     pub(crate) credentials: Vec<CredentialMessage>,
     #[prost(bool, tag = "6")]
     pub(crate) refuses_unlisted: bool,
+    #[prost(fixed64, repeated, tag = "7")]
+    pub(crate) latest_sign_outs: Vec<u64>,
+    #[prost(uint64, tag = "8")]
+    pub(crate) forgotten_sign_outs: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -19,7 +19,7 @@ pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 70, 71, 72"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 70, 71, 72, 80"
     )]
     pub(crate) command: Option<Command>,
     /// Absent for an anonymous client.
@@ -99,6 +99,16 @@ pub(crate) enum Command {
     ChangeTopology(Box<Topology>),
     #[prost(message, tag = "72")]
     ForgetValues(()),
+    #[prost(message, tag = "80")]
+    EndLogin(EndLogin),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EndLogin {
+    #[prost(string, tag = "1")]
+    pub(crate) user: String,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) login: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -228,6 +228,10 @@ fn other_commands() -> Vec<Command> {
         }),
         Command::SetLeastMemory(1),
         Command::ForgetValues,
+        Command::EndLogin {
+            user: "u".into(),
+            login: 1,
+        },
         Command::ChangeTopology(Box::default()),
         compact(2),
     ]

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use hstore_plan::records::TEXT_FIELD;
 
 use super::syntax::{children, members, string};
 use super::value::{Value, text};
 use crate::args::{Import, ImportFormat};
-use crate::jsonl::TEXT_FIELD;
 use crate::run::import::fields::{self, Match, Part, Role, normalize};
 use crate::run::import::sink::{Expiry, Sink, excerpt};
 use crate::text::from_base64;

@@ -1,29 +1,20 @@
 //! Writes the changes of a plan in as few guarded transactions as the server accepts.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
 use hstore_client::etcdserverpb::{PutRequest, TxnRequest};
 use hstore_client::txn::{self, Relation, Target};
-use hstore_client::{Error, ErrorCode, KeyRange, Revision};
+use hstore_client::{Client, Error, ErrorCode, KeyRange, Revision};
 
-use super::{Differences, existing};
-use crate::failure::Failure;
-use crate::report::{Action, Difference, PlanReport, Skip};
-use crate::run::Context;
-use crate::run::progress::Progress;
-use crate::run::signals::Signals;
-use crate::run::ttl::Leases;
-use crate::{render, text};
-
-pub(super) const NOT_ATOMIC: &str = "the change needs several transactions, so readers may see \
-     part of it; if it stops early, run the command again";
-
-const INTERRUPTED: &str = "interrupted; run the command again to finish it";
-const OWN_LEASES: &str = "the new names of keys with a lease get leases of their own, which end \
-     after the time that is left; renewing the original lease does not extend them";
+use crate::compare::{Differences, existing};
+use crate::difference::{Action, Difference, Skip};
+use crate::error::{PlanError, is_too_large};
+use crate::leases::Leases;
+use crate::report::PlanReport;
 
 /// The server's default limits.
 const OPERATIONS_MAX: usize = 128;
@@ -31,9 +22,28 @@ const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 /// An upper bound on the encoding of a comparison and an operation, without their keys and value.
 const OVERHEAD_BYTES: usize = 58;
 
+/// Something that the user should learn while a plan is written.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// A transaction was applied. The report has the counts so far.
+    Progress(&'a PlanReport),
+    /// The server has refused to apply the plan as one transaction.
+    NotAtomic,
+    /// The new names of leased keys get leases of their own.
+    OwnLeases,
+    /// A key that the preview listed as a change is skipped.
+    Skipped(&'a Bytes, Skip),
+}
+
+impl Event<'_> {
+    /// The note for [`Event::OwnLeases`].
+    pub const OWN_LEASES: &'static str = "the new names of keys with a lease get leases of their \
+        own, which end after the time that is left; renewing the original lease does not extend them";
+}
+
 /// The sizes of some changes.
 #[derive(Default)]
-pub(super) struct Sizes {
+pub(crate) struct Sizes {
     steps: usize,
     operations: usize,
     bytes: usize,
@@ -42,7 +52,7 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    pub(super) fn add(&mut self, change: &Difference) {
+    pub(crate) fn add(&mut self, change: &Difference) {
         if change.skip.is_some() {
             return;
         }
@@ -60,79 +70,44 @@ impl Sizes {
         }
     }
 
-    pub(super) fn fit_one_transaction(&self) -> bool {
+    pub(crate) fn fit_one_transaction(&self) -> bool {
         self.steps <= 1 || self.operations <= OPERATIONS_MAX && self.bytes <= REQUEST_BYTES_MAX
+    }
+
+    /// Has the server check the extreme steps, unless it has done so before.
+    pub(crate) async fn check_extremes(&mut self, client: &Client) -> Result<(), PlanError> {
+        for extreme in &mut self.extremes {
+            if let Some((_size, step)) = extreme.take() {
+                check(client, step).await?;
+            }
+        }
+        Ok(())
     }
 }
 
 /// What was written, even if the plan has stopped early.
-pub(super) struct Applied {
-    pub(super) report: PlanReport,
+pub(crate) struct Written {
+    pub(crate) report: PlanReport,
     /// The revision of each transaction.
-    pub(super) revisions: Vec<i64>,
-    /// The number of skips that leave the plan incomplete.
-    pub(super) missed: u64,
+    pub(crate) revisions: Vec<i64>,
     /// Whether one more transaction may have been applied.
-    pub(super) is_last_unknown: bool,
-    pub(super) result: Result<(), Failure>,
+    pub(crate) is_last_unknown: bool,
+    pub(crate) error: Option<PlanError>,
 }
 
-pub(super) async fn run(
-    context: &Context,
-    changes: Differences<'_>,
-    planned: &PlanReport,
-    sizes: Sizes,
-    skips_existing: bool,
-    signals: &mut Signals,
-) -> Applied {
-    let mut writer = Writer {
-        context,
-        signals,
-        skips_existing,
-        copied_leases: BTreeMap::new(),
-        shares_leases: None,
-        missed: 0,
-        is_last_unknown: false,
-        report: PlanReport {
-            is_atomic: planned.is_atomic,
-            revision: planned.revision,
-            ..PlanReport::default()
-        },
-        revisions: Vec::new(),
-        unchecked: sizes
-            .extremes
-            .into_iter()
-            .flatten()
-            .map(|it| it.1)
-            .collect(),
-        progress: Progress::count(
-            context.progress && !planned.is_atomic,
-            planned.changes(),
-            "keys",
-        ),
-    };
-    let result = writer.write_all(changes).await;
-    let report = writer.report;
-    let result = result.map_err(|failure| {
-        let Some(previous) = writer.revisions.first().map(|it| it - 1) else {
-            return failure;
-        };
-        let done = report.changes();
-        let total = planned.changes();
-        let summary =
-            format!("stopped after {done} of {total} changes since rev {previous}: {failure}");
-        let details = report.json();
-        match failure {
-            Failure::Interrupted(_) => Failure::Interrupted(summary),
-            _ => Failure::Partial { summary, details },
+impl Written {
+    /// Returns the state before the first write of `planned`.
+    pub(crate) fn new(planned: &PlanReport) -> Written {
+        Written {
+            report: PlanReport {
+                is_atomic: planned.is_atomic,
+                revision: planned.revision,
+                ..PlanReport::default()
+            },
+            revisions: Vec::new(),
+            is_last_unknown: false,
+            error: None,
         }
-    });
-    Applied {
-        report,
-        revisions: writer.revisions,
-        missed: writer.missed,
-        is_last_unknown: writer.is_last_unknown,
-        result,
     }
 }
 
@@ -169,37 +144,70 @@ impl Step {
     }
 }
 
-struct Writer<'a> {
-    context: &'a Context,
-    /// A signal stops the plan between two transactions, so that the undo command is exact.
-    signals: &'a mut Signals,
+pub(crate) struct Writer<'a, S, F> {
+    client: &'a Client,
+    /// Ends the plan between two transactions. It is not polled once it has completed.
+    stop: Pin<&'a mut S>,
+    on_event: F,
     skips_existing: bool,
     /// The leases of the sources, and those that were granted for their copies.
     copied_leases: BTreeMap<i64, i64>,
     /// Whether authentication is off, once that has been asked.
     shares_leases: Option<bool>,
-    missed: u64,
-    is_last_unknown: bool,
-    report: PlanReport,
-    revisions: Vec<i64>,
-    /// The steps that the server must accept before a part of the plan is written.
-    unchecked: Vec<Step>,
-    progress: Progress,
+    /// The server must accept the extremes before a part of the plan is written.
+    planned: Sizes,
+    written: Written,
 }
 
-impl Writer<'_> {
-    async fn write_all(&mut self, mut changes: Differences<'_>) -> Result<(), Failure> {
+impl<'a, S: Future<Output = ()>, F: FnMut(Event<'_>)> Writer<'a, S, F> {
+    pub(crate) fn new(
+        client: &'a Client,
+        report: &PlanReport,
+        planned: Sizes,
+        stop: Pin<&'a mut S>,
+        on_event: F,
+    ) -> Self {
+        Writer {
+            client,
+            stop,
+            on_event,
+            skips_existing: false,
+            copied_leases: BTreeMap::new(),
+            shares_leases: None,
+            planned,
+            written: Written::new(report),
+        }
+    }
+
+    /// Writes `changes`. With `skips_existing`, a key that has appeared is skipped instead of
+    /// stopping the plan.
+    pub(crate) async fn run(mut self, changes: Differences<'_>, skips_existing: bool) -> Written {
+        self.skips_existing = skips_existing;
+        self.written.error = self.write_all(changes).await.err();
+        self.written
+    }
+
+    async fn next(
+        &mut self,
+        changes: &mut Differences<'_>,
+    ) -> Result<Option<Difference>, PlanError> {
+        tokio::select! {
+            // Changes that are always ready must not starve the request to stop.
+            biased;
+            () = &mut self.stop => Err(PlanError::Interrupted),
+            change = changes.try_next() => change,
+        }
+    }
+
+    async fn write_all(&mut self, mut changes: Differences<'_>) -> Result<(), PlanError> {
         let mut steps = Vec::new();
         let mut sizes = Sizes::default();
         let mut leases = Leases::default();
-        while let Some(mut change) = self
-            .signals
-            .interrupt(INTERRUPTED, changes.try_next())
-            .await?
-        {
+        while let Some(mut change) = self.next(&mut changes).await? {
             if change.skip.is_some() {
-                self.report.skipped += change.with_partner().count() as u64;
-                self.missed += change.with_partner().filter(|it| it.is_missed()).count() as u64;
+                self.written.report.skipped += change.with_partner().count() as u64;
+                self.written.report.missed +=
+                    change.with_partner().filter(|it| it.is_missed()).count() as u64;
                 continue;
             }
             if let Some(new) = &mut change.new
@@ -209,7 +217,7 @@ impl Writer<'_> {
                 new.lease = self.lease_for_copy(new.lease).await?;
             }
             if let Some((new, ttl)) = change.new.as_mut().zip(change.ttl) {
-                new.lease = leases.of(&self.context.client, ttl).await?;
+                new.lease = leases.of(self.client, ttl).await?;
             }
             sizes.add(&change);
             if !sizes.fit_one_transaction() {
@@ -224,8 +232,8 @@ impl Writer<'_> {
     }
 
     /// Returns the lease under which a key of `lease` gets another name.
-    async fn lease_for_copy(&mut self, lease: i64) -> Result<i64, Failure> {
-        let client = &self.context.client;
+    async fn lease_for_copy(&mut self, lease: i64) -> Result<i64, PlanError> {
+        let client = self.client;
         if self.shares_leases.is_none() {
             // etcd tells only root.
             self.shares_leases = Some(client.auth_status().await.is_ok_and(|it| !it.enabled));
@@ -242,24 +250,22 @@ impl Writer<'_> {
         let ttl = source.remaining.max(Duration::from_secs(1));
         let copy = client.grant_lease(ttl, None).await?.id;
         if self.copied_leases.is_empty() {
-            render::note(self.context.view.format, OWN_LEASES);
+            (self.on_event)(Event::OwnLeases);
         }
         self.copied_leases.insert(lease, copy);
         Ok(copy)
     }
 
     /// Writes `steps`. A refused transaction is halved until the cause is a single key.
-    async fn write(&mut self, mut steps: Vec<Step>) -> Result<(), Failure> {
-        let Context { client, view, .. } = self.context;
+    async fn write(&mut self, mut steps: Vec<Step>) -> Result<(), PlanError> {
+        let client = self.client;
         let mut len = steps.len();
         while let Some(part) = steps.chunks(len.max(1)).next() {
-            while !self.report.is_atomic
-                && let Some(step) = self.unchecked.pop()
-            {
-                self.check(step).await?;
+            if !self.written.report.is_atomic {
+                self.planned.check_extremes(client).await?;
             }
-            if self.signals.next().now_or_never().is_some() {
-                return Err(Failure::interrupted(INTERRUPTED));
+            if (&mut self.stop).now_or_never().is_some() {
+                return Err(PlanError::Interrupted);
             }
             match client.txn(request(part)).await {
                 Ok(response) if response.succeeded => {
@@ -269,37 +275,30 @@ impl Writer<'_> {
                     let keys: Vec<_> = part.iter().map(|it| it.key.clone()).collect();
                     let found = existing(client, &keys, Revision(0)).await?;
                     steps.retain(|it| !found.contains(&it.key));
-                    self.report.skipped += found.len() as u64;
+                    self.written.report.skipped += found.len() as u64;
                     continue;
                 }
-                Ok(_) => {
-                    return Err(Failure::Conflict(
-                        "another client has changed one of the keys; run the command again to see \
-                         the new plan"
-                            .to_owned(),
-                    ));
-                }
+                Ok(_) => return Err(PlanError::Conflict),
                 Err(error)
                     if part.len() > 1
                         && (is_too_large(&error) || lease_refusal(&error, part).is_some()) =>
                 {
-                    if std::mem::take(&mut self.report.is_atomic) {
-                        render::note(view.format, NOT_ATOMIC);
+                    if std::mem::take(&mut self.written.report.is_atomic) {
+                        (self.on_event)(Event::NotAtomic);
                     }
                     len = part.len() / 2;
                     continue;
                 }
                 Err(error) => {
-                    self.is_last_unknown = !error.code().definitely_not_applied();
+                    self.written.is_last_unknown = !error.code().definitely_not_applied();
                     let skip =
-                        lease_refusal(&error, part).ok_or_else(|| self.explain(error, &part[0]))?;
+                        lease_refusal(&error, part).ok_or_else(|| explain(error, &part[0]))?;
                     // The user may lack the permission for the key itself.
-                    self.check(part[0].clone()).await?;
+                    check(client, part[0].clone()).await?;
                     for (step, skip) in part[0].with_partner().zip([skip, Skip::Paired]) {
-                        let key = view.text(&step.key);
-                        render::note(view.format, &format!("skipping {key}: {}", skip.reason()));
-                        self.report.skipped += 1;
-                        self.missed += 1;
+                        (self.on_event)(Event::Skipped(&step.key, skip));
+                        self.written.report.skipped += 1;
+                        self.written.report.missed += 1;
                     }
                 }
             }
@@ -309,38 +308,36 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Has the server check the size and the permissions of a step, under a guard that never holds.
-    async fn check(&self, mut step: Step) -> Result<(), Failure> {
-        if let Some(partner) = &mut step.partner {
-            partner.lease = 0;
-        }
-        let steps = [Step {
-            seen: i64::MAX,
-            lease: 0,
-            ..step
-        }];
-        let checked = self.context.client.txn(request(&steps)).await;
-        checked
-            .map(drop)
-            .map_err(|error| self.explain(error, &steps[0]))
-    }
-
     fn record(&mut self, written: &[Step], revision: i64) {
-        self.report.revision = revision;
-        self.revisions.push(revision);
+        self.written.report.revision = revision;
+        self.written.revisions.push(revision);
         for step in written.iter().flat_map(Step::with_partner) {
-            self.report.count(step.action);
+            self.written.report.count(step.action);
         }
-        self.progress.set_position(self.report.changes());
+        (self.on_event)(Event::Progress(&self.written.report));
     }
+}
 
-    fn explain(&self, error: Error, step: &Step) -> Failure {
-        if !is_too_large(&error) {
-            return error.into();
-        }
-        let key = text::excerpt(&self.context.view.text(&step.key), 200);
-        Failure::with_code(error.code(), format!("{key}: {error}"))
+/// Has the server check the size and the permissions of a step, under a guard that never holds.
+async fn check(client: &Client, mut step: Step) -> Result<(), PlanError> {
+    if let Some(partner) = &mut step.partner {
+        partner.lease = 0;
     }
+    let steps = [Step {
+        seen: i64::MAX,
+        lease: 0,
+        ..step
+    }];
+    let checked = client.txn(request(&steps)).await;
+    checked.map(drop).map_err(|error| explain(error, &steps[0]))
+}
+
+fn explain(error: Error, step: &Step) -> PlanError {
+    if !is_too_large(&error) && error.code() != ErrorCode::KeyTooLarge {
+        return error.into();
+    }
+    let key = step.key.clone();
+    PlanError::TooLarge { key, error }
 }
 
 fn request(steps: &[Step]) -> TxnRequest {
@@ -363,13 +360,6 @@ fn request(steps: &[Step]) -> TxnRequest {
         });
     }
     request
-}
-
-pub(super) fn is_too_large(error: &Error) -> bool {
-    matches!(
-        error.code(),
-        ErrorCode::RequestTooLarge | ErrorCode::TooManyOperations
-    )
 }
 
 /// Attaching a key to a lease needs write permission for the lease's other keys.

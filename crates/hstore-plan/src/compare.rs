@@ -4,31 +4,26 @@ use std::collections::BTreeSet;
 use std::future::ready;
 
 use bytes::Bytes;
-use futures::stream::{self, LocalBoxStream, StreamExt as _, TryStreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hstore_client::etcdserverpb::response_op::Response;
 use hstore_client::etcdserverpb::{RangeRequest, TxnRequest};
-use hstore_client::{Client, Error, ErrorCode, KeyRange, KeyValue, Read, Revision, txn};
+use hstore_client::{Client, KeyRange, KeyValue, Read, Revision, txn};
 
-use super::apply::is_too_large;
-use crate::failure::Failure;
-use crate::report::{Difference, Skip, has_same_contents};
+use crate::difference::{Difference, Skip, has_same_contents};
+use crate::error::{PlanError, is_too_large};
 
 /// The number of keys that one transaction reads, which is the server's default limit.
-pub(in crate::run) const LOOKUP_KEYS_MAX: usize = 128;
+pub(crate) const LOOKUP_KEYS_MAX: usize = 128;
 
 /// The pairs of a state, in key order.
-pub(in crate::run) type Pairs<'a> = LocalBoxStream<'a, Result<KeyValue, Failure>>;
+pub type Pairs<'a> = BoxStream<'a, Result<KeyValue, PlanError>>;
 
-pub(in crate::run) type Differences<'a> = Items<'a, Difference>;
+pub(crate) type Differences<'a> = Items<'a, Difference>;
 
-type Items<'a, T> = LocalBoxStream<'a, Result<T, Failure>>;
+pub(crate) type Items<'a, T> = BoxStream<'a, Result<T, PlanError>>;
 
 /// Returns the state of `keys` at `revision`, or the current one for revision 0.
-pub(in crate::run) fn stored(
-    client: &Client,
-    keys: &KeyRange,
-    revision: Revision,
-) -> Pairs<'static> {
+pub fn stored(client: &Client, keys: &KeyRange, revision: Revision) -> Pairs<'static> {
     let pages = client.pages(
         keys.clone(),
         Read {
@@ -41,18 +36,18 @@ pub(in crate::run) fn stored(
         let page = pages
             .next()
             .await
-            .map_err(|error| explain(error, revision))?;
-        Ok::<_, Failure>(page.map(|page| (stream::iter(page.pairs).map(Ok), pages)))
+            .map_err(|error| PlanError::of_read(error, revision))?;
+        Ok::<_, PlanError>(page.map(|page| (stream::iter(page.pairs).map(Ok), pages)))
     });
-    pages.try_flatten().fuse().boxed_local()
+    pages.try_flatten().fuse().boxed()
 }
 
 /// Returns those of `keys` that exist at `revision`, or now for revision 0.
-pub(in crate::run) async fn existing(
+pub async fn existing(
     client: &Client,
     mut keys: &[Bytes],
     revision: Revision,
-) -> Result<BTreeSet<Bytes>, Failure> {
+) -> Result<BTreeSet<Bytes>, PlanError> {
     let read = |key: &Bytes| {
         txn::read(RangeRequest {
             key: key.clone(),
@@ -73,7 +68,11 @@ pub(in crate::run) async fn existing(
                 len = part.len() / 2;
                 continue;
             }
-            result => result.map_err(|error| explain(error, revision))?.responses,
+            result => {
+                result
+                    .map_err(|error| PlanError::of_read(error, revision))?
+                    .responses
+            }
         };
         for response in responses {
             if let Some(Response::ResponseRange(range)) = response.response {
@@ -85,27 +84,18 @@ pub(in crate::run) async fn existing(
     Ok(found)
 }
 
-fn explain(error: Error, revision: Revision) -> Failure {
-    if error.code() != ErrorCode::Compacted || revision == Revision(0) {
-        return error.into();
-    }
-    // A command that reads a revision of the user's choice replaces this remedy.
-    let message = format!(
-        "revision {revision} was compacted while the command was reading it; run the command again"
-    );
-    Failure::with_code(ErrorCode::Compacted, message)
-}
-
 /// Joins two streams that ascend by `key_of`, which also receives the index of the stream.
-pub(in crate::run) fn join<'a, T: 'a>(
+pub fn join<'a, T: Send + 'a>(
     streams: [Items<'a, T>; 2],
-    key_of: impl Fn(usize, &T) -> Bytes + Copy + 'a,
+    key_of: impl Fn(usize, &T) -> Bytes + Copy + Send + 'a,
 ) -> Items<'a, (Bytes, [Option<T>; 2])> {
     // Each stream with the item that has been read but not returned.
     let sides = streams.map(|items| (items.fuse(), None::<T>));
     let all = stream::try_unfold(sides, move |mut sides| async move {
-        for (items, next) in sides.iter_mut().filter(|side| side.1.is_none()) {
-            *next = items.try_next().await?;
+        for (items, next) in &mut sides {
+            if next.is_none() {
+                *next = items.try_next().await?;
+            }
         }
         let keys = [0, 1].map(|side| sides[side].1.as_ref().map(|it| key_of(side, it)));
         let Some(key) = keys.iter().flatten().min().cloned() else {
@@ -114,46 +104,44 @@ pub(in crate::run) fn join<'a, T: 'a>(
         let items = [0, 1].map(|side| sides[side].1.take_if(|_| keys[side].as_ref() == Some(&key)));
         Ok(Some(((key, items), sides)))
     });
-    all.boxed_local()
+    all.boxed()
 }
 
 /// Returns the keys whose existence, value or lease differs.
-pub(in crate::run) fn differences<'a>(old: Pairs<'a>, new: Pairs<'a>) -> Differences<'a> {
+pub(crate) fn differences<'a>(old: Pairs<'a>, new: Pairs<'a>) -> Differences<'a> {
     join([old, new], |_side, pair| pair.key.clone())
         .map_ok(|(key, [old, new])| Difference::new(key, old, new))
         .try_filter(|it| ready(it.differs()))
-        .boxed_local()
+        .boxed()
 }
 
 /// Returns the changes from `current` to `desired`.
-pub(in crate::run) fn converge<'a>(current: Pairs<'a>, desired: Pairs<'a>) -> Differences<'a> {
-    differences(current, desired)
-        .map_ok(keep_expiry)
-        .boxed_local()
+pub(crate) fn converge<'a>(current: Pairs<'a>, desired: Pairs<'a>) -> Differences<'a> {
+    differences(current, desired).map_ok(keep_expiry).boxed()
 }
 
 /// Skips a change that would take a key from its lease. A running program has registered it.
-pub(in crate::run) fn keep_expiry(mut change: Difference) -> Difference {
+pub(crate) fn keep_expiry(mut change: Difference) -> Difference {
     let [old, new] = [&change.old, &change.new].map(|it| it.as_ref().map_or(0, |it| it.lease));
     change.skip = (old != 0 && new != old).then_some(Skip::Leased);
     change
 }
 
 /// Returns each change with its key's pair in `current`.
-pub(in crate::run) fn with_current<'a>(
+pub(crate) fn with_current<'a>(
     changes: Differences<'a>,
     current: Pairs<'a>,
 ) -> Items<'a, (Difference, Option<KeyValue>)> {
     let current = current.map_ok(|it| Difference::new(it.key.clone(), Some(it), None));
-    join([changes, current.boxed_local()], |_side, it| it.key.clone())
+    join([changes, current.boxed()], |_side, it| it.key.clone())
         .try_filter_map(|(_key, [change, found])| {
             ready(Ok(change.map(|it| (it, found.and_then(|it| it.old)))))
         })
-        .boxed_local()
+        .boxed()
 }
 
 /// Makes `current` the old state of `change`, and skips that if another value has been written.
-pub(in crate::run) fn rebase(mut change: Difference, current: Option<KeyValue>) -> Difference {
+pub(crate) fn rebase(mut change: Difference, current: Option<KeyValue>) -> Difference {
     let is_expected = has_same_contents(change.old.as_ref(), current.as_ref());
     change.old = current;
     change.skip = (!is_expected && change.differs()).then_some(Skip::WrittenAgain);
