@@ -5,6 +5,9 @@
 //! intact. A write with an unknown outcome is resolved by the next write, which either succeeds, so
 //! that the earlier one can no longer apply, or observes the earlier one's value.
 //!
+//! Another client may write or delete a key too. Its writer then pauses until the key's history
+//! shows whether that has replaced the last write, or whether the write is missing.
+//!
 //! Invariants:
 //! - A write counts as read back only after its value was read at its revision.
 //! - Any observation that contradicts the ledger is a violation, regardless of the cause.
@@ -38,6 +41,10 @@ pub(super) struct WriteCounts {
     pub(super) unknown_done: u64,
     /// Unknown writes that turned out not to be applied.
     pub(super) unknown_not_done: u64,
+    /// Changes of other clients to the demo's keys.
+    pub(super) outside: u64,
+    /// Acknowledged writes that another client compacted before they were read back.
+    pub(super) compacted: u64,
 }
 
 /// A write that is about to be sent.
@@ -56,13 +63,24 @@ pub(super) struct Observation {
     pub(super) revision: i64,
     /// The value, or `None` if it is not a number.
     pub(super) number: Option<u64>,
+    pub(super) is_deletion: bool,
+}
+
+/// A linearizable read of a key's history.
+#[derive(Debug)]
+pub(super) struct Versions {
+    /// Newest first.
+    pub(super) observed: Vec<Observation>,
+    /// Versions before this revision may have been discarded.
+    pub(super) compacted: i64,
 }
 
 /// An applied write.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     revision: i64,
-    number: u64,
+    number: Option<u64>,
+    is_deletion: bool,
     acknowledged: bool,
     read_back: bool,
 }
@@ -75,6 +93,10 @@ struct Chain {
     in_flight: Option<u64>,
     /// Writes with an unknown outcome since the last applied write.
     unresolved: Vec<u64>,
+    /// The newest writes that must never be applied.
+    unapplied: VecDeque<u64>,
+    /// Whether the key was seen in a later state that no write explains.
+    is_in_doubt: bool,
 }
 
 /// The expected history of all keys. Methods identify a key by its index.
@@ -108,20 +130,21 @@ impl Ledger {
         self.chains.len()
     }
 
-    /// Starts the next write of a key. Returns `None` while too many have not been read back.
+    /// Starts the next write of a key. Returns `None` while its earlier writes need a check.
     pub(super) fn begin_write(&mut self, index: usize) -> Option<Write> {
         let chain = &mut self.chains[index];
         let unread = chain.entries.iter().filter(|entry| !entry.read_back);
-        if unread.count() >= UNREAD_MAX {
+        if chain.is_in_doubt || unread.count() >= UNREAD_MAX {
             return None;
         }
         let number = self.next;
         self.next += 1;
         chain.in_flight = Some(number);
+        let current = chain.entries.back().filter(|entry| !entry.is_deletion);
         Some(Write {
             key: key(index),
             number,
-            expect: chain.entries.back().map_or(0, |entry| entry.revision),
+            expect: current.map_or(0, |entry| entry.revision),
         })
     }
 
@@ -138,11 +161,11 @@ impl Ledger {
         let chain = &mut self.chains[index];
         chain.in_flight = None;
         // The comparison succeeded, so the unresolved writes can no longer apply.
-        self.counts.unknown_not_done += chain.unresolved.len() as u64;
-        chain.unresolved.clear();
+        chain.resolve(None, &mut self.counts);
         chain.push(Entry {
             revision,
-            number,
+            number: Some(number),
+            is_deletion: false,
             acknowledged: true,
             read_back: false,
         });
@@ -151,7 +174,9 @@ impl Ledger {
     /// Records that the in-flight write was definitely not applied.
     pub(super) fn record_rejection(&mut self, index: usize) {
         self.counts.refused += 1;
-        self.chains[index].in_flight = None;
+        let chain = &mut self.chains[index];
+        let rejected = chain.in_flight.take();
+        chain.never_apply(rejected);
     }
 
     /// Records that the outcome of the in-flight write is unknown.
@@ -161,31 +186,68 @@ impl Ledger {
         chain.unresolved.extend(chain.in_flight.take());
     }
 
-    /// Records that the in-flight write failed its comparison against `observed`. That is a loss
-    /// unless an unresolved write explains it.
-    pub(super) fn record_conflict(&mut self, index: usize, observed: Option<Observation>) {
+    /// Records that the in-flight write failed its comparison against `observed`.
+    pub(super) fn record_conflict(&mut self, index: usize, observed: Option<&Observation>) {
         let chain = &mut self.chains[index];
-        chain.in_flight = None;
+        let failed = chain.in_flight.take();
+        chain.never_apply(failed);
         let last = chain.last_revision();
-        let unresolved = std::mem::take(&mut chain.unresolved);
-        let newer = observed.as_ref().filter(|seen| seen.revision > last);
-        if let Some(number) = newer.and_then(|seen| seen.number)
-            && unresolved.contains(&number)
-        {
-            self.counts.unknown_done += 1;
-            self.counts.unknown_not_done += unresolved.len() as u64 - 1;
-        } else {
-            self.record_loss(index, last, &describe(observed.as_ref()));
-            // Continue from the observed state, so that the loss is reported only once.
-            self.chains[index].entries.clear();
+        let Some(older) = observed.filter(|seen| seen.revision <= last) else {
+            chain.is_in_doubt = true;
+            return;
+        };
+        self.record_loss(index, last, &describe(observed));
+        // Continue from the observed state, so that the loss is reported only once.
+        self.chains[index].entries.clear();
+        self.chains[index].adopt(older);
+    }
+
+    /// Returns the keys that are in doubt and have no write in flight, each with its last revision.
+    pub(super) fn doubts(&self) -> Vec<(usize, i64)> {
+        let chains = self.chains.iter().enumerate();
+        let doubts = chains.filter(|(_, chain)| chain.is_in_doubt && chain.in_flight.is_none());
+        doubts
+            .map(|(index, chain)| (index, chain.last_revision()))
+            .collect()
+    }
+
+    /// Resolves one of the `doubts` with the key's history since its revision `last`.
+    pub(super) fn explain(&mut self, index: usize, last: i64, versions: &Versions) {
+        let chain = &mut self.chains[index];
+        if !chain.is_in_doubt || chain.in_flight.is_some() || chain.last_revision() != last {
+            // Another reader was faster.
+            return;
         }
-        if let Some(observed) = observed {
-            self.chains[index].push(Entry {
-                revision: observed.revision,
-                number: observed.number.unwrap_or(0),
-                acknowledged: false,
-                read_back: true,
-            });
+        chain.is_in_doubt = false;
+        let newer = versions
+            .observed
+            .iter()
+            .rev()
+            .filter(|it| it.revision > last);
+        let mut newer = newer.peekable();
+        let Some(first) = newer.peek().map(|it| it.number) else {
+            if last >= versions.compacted || !versions.observed.is_empty() {
+                self.record_loss(index, last, "another state, without a later change");
+            }
+            // A compaction also discards a deletion. Continue with whatever is there.
+            self.check_history(index, 0, last, versions);
+            self.chains[index].entries.clear();
+            return;
+        };
+        let is_own = chain.resolve(first, &mut self.counts);
+        self.counts.outside += (newer.clone().count() - usize::from(is_own)) as u64;
+        self.check_history(index, last, last, versions);
+        for version in newer {
+            if let Some(number) = version
+                .number
+                .filter(|it| self.chains[index].unapplied.contains(it))
+            {
+                self.add_violation(format!(
+                    "{}: the failed write {number} was applied",
+                    key(index)
+                ));
+            }
+            self.chains[index].adopt(version);
         }
     }
 
@@ -196,27 +258,32 @@ impl Ledger {
 
     /// Checks the result of a linearizable read that started when the key was at revision `floor`.
     pub(super) fn check_read(&mut self, index: usize, floor: i64, observed: Option<&Observation>) {
-        match observed {
-            None if floor == 0 => return,
-            Some(observed) if observed.revision >= floor => {
-                let chain = &mut self.chains[index];
-                if let Some(entry) = chain.entry(observed.revision) {
-                    let number = entry.number;
-                    if observed.number == Some(number) {
-                        chain.mark_read_back(observed.revision, &mut self.counts);
-                        return;
-                    }
-                } else if observed.revision > chain.last_revision()
-                    && let Some(number) = observed.number
-                    && (chain.in_flight == Some(number) || chain.unresolved.contains(&number))
-                {
-                    // The writer records this write once it learns the outcome.
-                    return;
-                }
-            }
-            _ => {}
+        let chain = &mut self.chains[index];
+        let Some(observed) = observed else {
+            let mut since = chain
+                .entries
+                .iter()
+                .rev()
+                .take_while(|it| it.revision >= floor);
+            let is_explained =
+                floor == 0 || chain.entries.is_empty() || since.any(|it| it.is_deletion);
+            chain.is_in_doubt |= !is_explained;
+            return;
+        };
+        if observed.revision > chain.last_revision() {
+            // The writer records its own write once it learns the outcome.
+            let is_own =
+                |number| chain.in_flight == Some(number) || chain.unresolved.contains(&number);
+            chain.is_in_doubt |= !observed.number.is_some_and(is_own);
+        } else if observed.revision >= floor
+            && chain
+                .entry(observed.revision)
+                .is_some_and(|it| it.number == observed.number)
+        {
+            chain.mark_read_back(observed.revision, &mut self.counts);
+        } else {
+            self.record_loss(index, floor, &describe(Some(observed)));
         }
-        self.record_loss(index, floor, &describe(observed));
     }
 
     /// Returns the keys with overwritten versions that were not read back. Verifying those takes a
@@ -239,14 +306,13 @@ impl Ledger {
         Some(oldest.revision)
     }
 
-    /// Checks a linearizable history read. `observed` lists all versions of the key in
-    /// `from..=floor`, newest first.
+    /// Checks the writes in `from..=floor` against the key's history.
     pub(super) fn check_history(
         &mut self,
         index: usize,
         from: i64,
         floor: i64,
-        observed: &[Observation],
+        versions: &Versions,
     ) {
         let entries: Vec<Entry> = self.chains[index]
             .entries
@@ -255,11 +321,14 @@ impl Ledger {
             .copied()
             .collect();
         for entry in entries {
-            let matching = observed
-                .iter()
-                .find(|observed| observed.revision == entry.revision);
-            if matching.is_some_and(|observed| observed.number == Some(entry.number)) {
-                self.chains[index].mark_read_back(entry.revision, &mut self.counts);
+            let mut observed = versions.observed.iter();
+            let matching = observed.find(|observed| observed.revision == entry.revision);
+            let chain = &mut self.chains[index];
+            if matching.is_some_and(|observed| observed.number == entry.number) {
+                chain.mark_read_back(entry.revision, &mut self.counts);
+            } else if matching.is_none() && entry.revision <= versions.compacted {
+                let unread = chain.set_read_back(entry.revision);
+                self.counts.compacted += u64::from(unread);
             } else {
                 self.record_loss(index, entry.revision, &describe(matching));
             }
@@ -275,7 +344,8 @@ impl Ledger {
     fn record_loss(&mut self, index: usize, revision: i64, actual: &str) {
         let chain = &mut self.chains[index];
         let entry = chain.entry(revision).copied();
-        let value = entry.map_or_else(String::new, |entry| format!(" with value {}", entry.number));
+        let number = entry.and_then(|entry| entry.number);
+        let value = number.map_or_else(String::new, |number| format!(" with value {number}"));
         if entry.is_some_and(|entry| entry.acknowledged) {
             self.counts.lost += 1;
         }
@@ -304,14 +374,47 @@ impl Chain {
     }
 
     fn mark_read_back(&mut self, revision: i64, counts: &mut WriteCounts) {
-        if let Some(entry) = self
+        counts.read_back += u64::from(self.set_read_back(revision));
+    }
+
+    /// Returns whether the entry is an acknowledged write that was still to be read back.
+    fn set_read_back(&mut self, revision: i64) -> bool {
+        let entry = self
             .position(revision)
-            .map(|index| &mut self.entries[index])
-            && !entry.read_back
-        {
-            entry.read_back = true;
-            counts.read_back += u64::from(entry.acknowledged);
-        }
+            .map(|index| &mut self.entries[index]);
+        entry.is_some_and(|entry| {
+            !std::mem::replace(&mut entry.read_back, true) && entry.acknowledged
+        })
+    }
+
+    /// Settles the unresolved writes, given the value that has followed the last entry. Returns
+    /// whether it is one of them.
+    fn resolve(&mut self, next: Option<u64>, counts: &mut WriteCounts) -> bool {
+        let mut others = std::mem::take(&mut self.unresolved);
+        let total = others.len();
+        others.retain(|number| Some(*number) != next);
+        let is_applied = others.len() < total;
+        counts.unknown_done += u64::from(is_applied);
+        counts.unknown_not_done += others.len() as u64;
+        self.never_apply(others);
+        is_applied
+    }
+
+    fn never_apply(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        self.unapplied.extend(numbers);
+        let excess = self.unapplied.len().saturating_sub(ENTRIES_MAX);
+        self.unapplied.drain(..excess);
+    }
+
+    /// Continues from a version that was not acknowledged to the writer.
+    fn adopt(&mut self, version: &Observation) {
+        self.push(Entry {
+            revision: version.revision,
+            number: version.number,
+            is_deletion: version.is_deletion,
+            acknowledged: false,
+            read_back: true,
+        });
     }
 
     fn push(&mut self, entry: Entry) {
@@ -333,7 +436,9 @@ pub(super) const PREFIX: &str = "demo/";
 fn describe(observed: Option<&Observation>) -> String {
     match observed {
         None => "no value".to_owned(),
-        Some(Observation { revision, number }) => {
+        Some(Observation {
+            revision, number, ..
+        }) => {
             let number = number.map_or_else(|| "another value".to_owned(), |n| n.to_string());
             format!("{number} at revision {revision}")
         }
@@ -341,157 +446,4 @@ fn describe(observed: Option<&Observation>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn version(revision: i64, number: u64) -> Observation {
-        Observation {
-            revision,
-            number: Some(number),
-        }
-    }
-
-    /// Returns a ledger in which key 0 was written at revisions 5 and 8, and the two values.
-    fn two_writes() -> (Ledger, u64, u64) {
-        let mut ledger = Ledger::new(2);
-        let first = ledger.begin_write(0).unwrap();
-        assert_eq!(first.expect, 0);
-        ledger.record_ack(0, first.number, 5);
-        let second = ledger.begin_write(0).unwrap();
-        assert_eq!(second.expect, 5);
-        ledger.record_ack(0, second.number, 8);
-        (ledger, first.number, second.number)
-    }
-
-    #[test]
-    fn write_counts_as_read_back_only_once() {
-        let (mut ledger, first, second) = two_writes();
-        assert_eq!(ledger.counts().acknowledged, 2);
-        let floor = ledger.floor();
-        assert_eq!(floor, [8, 0]);
-        ledger.check_read(0, floor[0], Some(&version(8, second)));
-        ledger.check_read(0, floor[0], Some(&version(8, second)));
-        ledger.check_read(1, floor[1], None);
-        assert_eq!(ledger.counts().read_back, 1);
-        assert_eq!(
-            ledger.unverified_keys(),
-            [0],
-            "the older write was not read"
-        );
-        let history = [version(8, second), version(5, first)];
-        ledger.check_history(0, 5, 8, &history);
-        assert_eq!(ledger.counts().read_back, 2);
-        assert!(ledger.unverified_keys().is_empty());
-        assert!(ledger.violations().is_empty());
-    }
-
-    #[test]
-    fn every_check_detects_a_lost_write() {
-        type Check = fn(&mut Ledger, u64, u64);
-        let cases: [(&str, Check); 6] = [
-            ("missing key", |ledger, _, _| ledger.check_read(0, 8, None)),
-            ("an older value", |ledger, first, _| {
-                ledger.check_read(0, 8, Some(&version(5, first)));
-            }),
-            ("another value", |ledger, _, _| {
-                ledger.check_read(0, 8, Some(&version(8, 999)));
-            }),
-            ("a value that was never written", |ledger, _, _| {
-                ledger.check_read(0, 8, Some(&version(9, 999)));
-            }),
-            ("not in the history", |ledger, first, _| {
-                ledger.check_history(0, 5, 8, &[version(5, first)]);
-            }),
-            ("conflict with an older value", |ledger, first, _| {
-                let _next = ledger.begin_write(0).unwrap();
-                ledger.record_conflict(0, Some(version(5, first)));
-            }),
-        ];
-        for (case, check) in cases {
-            let (mut ledger, first, second) = two_writes();
-            check(&mut ledger, first, second);
-            assert_eq!(ledger.counts().lost, 1, "{case}");
-            let violations = ledger.violations();
-            assert_eq!(violations.len(), 1, "{case}: {violations:?}");
-            assert!(violations[0].contains("demo/00"), "{case}: {violations:?}");
-            assert!(
-                violations[0].contains("revision 8"),
-                "{case}: {violations:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn non_increasing_revision_is_a_violation() {
-        let (mut ledger, _, _) = two_writes();
-        let next = ledger.begin_write(0).unwrap();
-        ledger.record_ack(0, next.number, 8);
-        assert_eq!(ledger.violations().len(), 1);
-    }
-
-    #[test]
-    fn next_write_resolves_unknown_outcome() {
-        let (mut ledger, _, second) = two_writes();
-        let lost = ledger.begin_write(0).unwrap();
-        ledger.record_unknown(0);
-        // An unresolved write may or may not be visible.
-        ledger.check_read(0, 8, Some(&version(9, lost.number)));
-        ledger.check_read(0, 8, Some(&version(8, second)));
-        assert!(ledger.violations().is_empty());
-        let next = ledger.begin_write(0).unwrap();
-        assert_eq!(next.expect, 8);
-        ledger.record_ack(0, next.number, 10);
-        let counts = ledger.counts();
-        assert_eq!((counts.unknown, counts.unknown_not_done), (1, 1));
-        // Once resolved as not applied, it must never be visible.
-        ledger.check_read(0, 10, Some(&version(11, lost.number)));
-        assert_eq!(ledger.violations().len(), 1);
-
-        let (mut ledger, _, _) = two_writes();
-        let done = ledger.begin_write(0).unwrap();
-        ledger.record_unknown(0);
-        let _next = ledger.begin_write(0).unwrap();
-        ledger.record_conflict(0, Some(version(9, done.number)));
-        let counts = ledger.counts();
-        assert_eq!((counts.unknown, counts.unknown_done), (1, 1));
-        assert_eq!(counts.acknowledged, 2, "the write was not acknowledged");
-        assert!(ledger.violations().is_empty());
-        assert_eq!(ledger.begin_write(0).unwrap().expect, 9);
-    }
-
-    #[test]
-    fn visible_rejected_write_is_a_violation() {
-        let (mut ledger, _, _) = two_writes();
-        let rejected = ledger.begin_write(0).unwrap();
-        ledger.record_rejection(0);
-        assert_eq!(ledger.counts().refused, 1);
-        ledger.check_read(0, 8, Some(&version(9, rejected.number)));
-        assert_eq!(ledger.violations().len(), 1);
-    }
-
-    #[test]
-    fn writes_pause_until_read_back() {
-        let mut ledger = Ledger::new(1);
-        for revision in 1..=UNREAD_MAX as i64 {
-            let write = ledger.begin_write(0).unwrap();
-            ledger.record_ack(0, write.number, revision);
-        }
-        assert_eq!(ledger.begin_write(0), None);
-        assert_eq!(ledger.oldest(0, false), Some(1));
-        let last = UNREAD_MAX as i64;
-        ledger.check_read(0, last, Some(&version(last, UNREAD_MAX as u64)));
-        assert!(ledger.begin_write(0).is_some());
-    }
-
-    #[test]
-    fn retained_entries_are_bounded() {
-        let mut ledger = Ledger::new(1);
-        for revision in 1..=2 * ENTRIES_MAX as i64 {
-            let write = ledger.begin_write(0).unwrap();
-            ledger.record_ack(0, write.number, revision);
-            ledger.check_read(0, revision, Some(&version(revision, write.number)));
-        }
-        assert_eq!(ledger.chains[0].entries.len(), ENTRIES_MAX);
-        assert_eq!(ledger.counts().read_back, 2 * ENTRIES_MAX as u64);
-    }
-}
+mod tests;

@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::ledger::{Ledger, Observation, PREFIX, WriteCounts, key};
+use super::ledger::{Ledger, Observation, PREFIX, Versions, WriteCounts, key};
 
 pub(super) const WRITERS: usize = 4;
 const KEYS_PER_WRITER: usize = 8;
@@ -56,7 +56,9 @@ impl WriteReport {
     /// Returns whether every acknowledged write was read back without a violation.
     pub(super) fn is_clean(&self) -> bool {
         let counts = &self.counts;
-        counts.lost == 0 && counts.read_back == counts.acknowledged && self.violations.is_empty()
+        counts.lost == 0
+            && counts.read_back + counts.compacted == counts.acknowledged
+            && self.violations.is_empty()
     }
 
     pub(super) fn summary(&self) -> String {
@@ -72,6 +74,14 @@ impl WriteReport {
             counts.unknown_not_done,
             counts.refused,
         );
+        if counts.outside + counts.compacted > 0 {
+            let WriteCounts {
+                outside, compacted, ..
+            } = counts;
+            text = format!(
+                "{text}; other clients made {outside} changes and compacted {compacted} unread writes"
+            );
+        }
         for violation in &self.violations {
             text.push_str("\n  ");
             text.push_str(violation);
@@ -146,7 +156,7 @@ pub(super) async fn write(writer: usize, client: Client, recorder: Arc<Recorder>
                     }
                     Swap::Lost(observed) => recorder
                         .ledger()
-                        .record_conflict(index, observed.as_ref().map(observe_pair)),
+                        .record_conflict(index, observed.as_ref().map(observe_pair).as_ref()),
                 },
                 Err(error) if is_rejection(&error) => recorder.ledger().record_rejection(index),
                 Err(_unknown) => recorder.ledger().record_unknown(index),
@@ -215,10 +225,14 @@ async fn read_all(client: &Client, recorder: &Recorder) -> Result<(), Error> {
             observed.insert(pair.key.clone(), observe_pair(&pair));
         }
     }
-    let mut ledger = recorder.ledger();
     for (index, floor) in floor.into_iter().enumerate() {
-        let observed = observed.remove(key(index).as_bytes());
-        ledger.check_read(index, floor, observed.as_ref());
+        let observed = observed.get(key(index).as_bytes());
+        recorder.ledger().check_read(index, floor, observed);
+    }
+    let doubts = recorder.ledger().doubts();
+    for (index, last) in doubts {
+        let versions = versions(client, index, last, Revision(0)).await?;
+        recorder.ledger().explain(index, last, &versions);
     }
     Ok(())
 }
@@ -236,27 +250,41 @@ async fn read_history(
         };
         (from, ledger.floor()[index])
     };
-    let mut observed = Vec::new();
-    let mut before = Revision(floor + 1);
-    loop {
-        let page = client.history(key(index), HISTORY_MAX, before).await?;
-        let more = page.more;
-        observed.extend(page.records.iter().map(observe_record));
-        match observed.last() {
-            Some(last) if more && last.revision > from => before = Revision(last.revision),
-            _ => break,
-        }
-    }
+    let versions = versions(client, index, from, Revision(floor + 1)).await?;
     recorder
         .ledger()
-        .check_history(index, from, floor, &observed);
+        .check_history(index, from, floor, &versions);
     Ok(())
+}
+
+/// Reads a key's versions back to revision `from`. They start at the newest if `before` is 0.
+async fn versions(
+    client: &Client,
+    index: usize,
+    from: i64,
+    mut before: Revision,
+) -> Result<Versions, Error> {
+    let mut observed = Vec::new();
+    loop {
+        let page = client.history(key(index), HISTORY_MAX, before).await?;
+        observed.extend(page.records.iter().map(observe_record));
+        match observed.last() {
+            Some(last) if page.more && last.revision > from => before = Revision(last.revision),
+            _ => {
+                return Ok(Versions {
+                    observed,
+                    compacted: page.compacted.0,
+                });
+            }
+        }
+    }
 }
 
 fn observe_pair(pair: &KeyValue) -> Observation {
     Observation {
         revision: pair.mod_revision.0,
         number: parse_number(&pair.value),
+        is_deletion: false,
     }
 }
 
@@ -264,6 +292,7 @@ fn observe_record(record: &HistoryEntry) -> Observation {
     Observation {
         revision: record.mod_revision.0,
         number: record.value.as_deref().and_then(parse_number),
+        is_deletion: record.value.is_none(),
     }
 }
 

@@ -43,6 +43,7 @@
 
   const error = make("p", "", { className: "demo-error" });
   error.setAttribute("role", "alert");
+  const stale = error.cloneNode();
 
   /** Asks the demo for something; a refusal is shown. */
   const ask = async (wish) => {
@@ -83,7 +84,8 @@
     const silent = told.silent_ms > 1000;
     if (silent) set(rate, "0");
     set(unknown, silent ? `No write has been acknowledged for ${(told.silent_ms / 1000).toFixed(0)} s.`
-      : `${told.refused} rejected; ${told.unknown} without a response (${told.unknown_done} applied, ${told.unknown_not_done} not)`);
+      : `${told.refused} rejected; ${told.unknown} without a response (${told.unknown_done} applied, ${told.unknown_not_done} not)`
+        + (told.outside ? `; ${told.outside} by other clients` : ""));
     unknown.className = silent ? "demo-warn" : "demo-quiet";
     while (violations.children.length > told.violations.length) violations.lastChild.remove();
     told.violations.forEach((text, place) => {
@@ -249,20 +251,40 @@
 
   root.append(
     card("stories", row(make("h3", "Stories"), make("label", "", {}, paced, " Pause for reading"), stop), choices, narration),
-    card("writes", make("h3", "Writes", { className: "visually-hidden" }), writes, unknown, violations),
+    card("writes", make("h3", "Writes", { className: "visually-hidden" }), writes, unknown, violations, stale),
     card("faults", manual, harmed, error),
   );
 
-  const events = new EventSource("/demo/events");
-  events.addEventListener("message", (event) => {
-    const now = JSON.parse(event.data);
-    latest = now;
-    showWrites(now.writes);
-    showNodes(now.nodes, now.leader);
-    showFaults(now);
-    showStories(now);
-    document.dispatchEvent(new CustomEvent("demo-state", { detail: scene(now) }));
-  });
-  events.addEventListener("open", () => set(error, ""));
-  events.addEventListener("error", () => set(error, "Cannot reach the demo. It may have exited."));
+  // The demo sends its state every 400 ms. Its stream is opened again after 4 s of silence.
+  let events = null;
+  let heardAt = Date.now();
+  let silence = 0;
+  const connect = () => {
+    events?.close();
+    events = new EventSource("/demo/events");
+    events.addEventListener("message", (event) => {
+      const now = JSON.parse(event.data);
+      latest = now;
+      heardAt = Date.now();
+      watch();
+      set(stale, "");
+      root.classList.remove("demo-stale");
+      showWrites(now.writes);
+      showNodes(now.nodes, now.leader);
+      showFaults(now);
+      showStories(now);
+      document.dispatchEvent(new CustomEvent("demo-state", { detail: scene(now) }));
+    });
+    watch();
+  };
+  const watch = () => {
+    clearTimeout(silence);
+    silence = setTimeout(() => {
+      set(stale, `This panel is out of date: the demo has not responded since ${new Date(heardAt).toLocaleTimeString("en-GB")}. It may have exited.`);
+      root.classList.add("demo-stale");
+      document.dispatchEvent(new CustomEvent("demo-state", { detail: null }));
+      connect();
+    }, 4000);
+  };
+  connect();
 })();

@@ -123,7 +123,14 @@ impl Frontend {
     async fn handle(self: &Arc<Frontend>, request: Request<Incoming>) -> Response<Body> {
         match self.route(request).await {
             Ok(response) => response,
-            Err(problem) => response::with_security_headers(problem.response()),
+            Err(problem) => {
+                let mut response = problem.response();
+                // Only a node knows what has become of a write.
+                response
+                    .headers_mut()
+                    .remove(hstore_proto::metadata::OUTCOME);
+                response::with_security_headers(response)
+            }
         }
     }
 
