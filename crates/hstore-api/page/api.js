@@ -1,167 +1,140 @@
-// The node, over HTTP: requests, refusals, streams of events. The token of who signed in is kept for
-// this tab alone.
+// Requests to the node that serves the page.
+//
+// Invariant: every request ends, with its response, a `Refusal`, or the abort of its caller's signal.
 
-const TOKEN = "hstore-token";
+/**
+ * `json` is sent as the body. `token` replaces that of the page's login.
+ * @typedef {Omit<RequestInit, "headers"> & { headers?: Record<string, string>, json?: unknown, timeoutMs?: number, token?: string }} Options
+ * @typedef {{ token: () => string | null, rejected: (refusal: Refusal) => void }} Login
+ */
 
-let onSignIn = () => {};
+/** This exceeds the node's own deadline, whose error says more. */
+const TIMEOUT_MS = 15000;
 
-/** What to do when the node asks who is there. */
-export function whenAsked(listener) {
-  onSignIn = listener;
-}
+/** For requests whose duration depends on the amount of data, or on another process. */
+export const LONG_MS = 10 * 60 * 1000;
 
-export const isSignedIn = () => sessionStorage.getItem(TOKEN) !== null;
+/** With these, a node without a quorum fails a request at once instead of at its deadline. */
+export const NEEDS_LEADER = { hasleader: "true" };
 
-export function signOut() {
-  sessionStorage.removeItem(TOKEN);
-}
-
-/** A refusal of the node, or of the way to it. */
+/** An error response, or the lack of a response. */
 export class Refusal extends Error {
-  constructor(code, detail, status) {
+  /**
+   * @param {string} code
+   * @param {string} detail
+   * @param {number} status The HTTP status, or 0 without a response.
+   * @param {string} outcome The `hstore-outcome` header, which says what has become of a write.
+   */
+  constructor(code, detail, status = 0, outcome = "unknown") {
     super(detail);
     this.code = code;
     this.status = status;
+    this.outcome = outcome;
   }
 }
 
-function headers(given) {
-  const all = new Headers(given);
-  const token = sessionStorage.getItem(TOKEN);
-  if (token) all.set("Authorization", `Bearer ${token}`);
-  return all;
+/** @type {(error: unknown, ...codes: string[]) => boolean} */
+export const hasCode = (error, ...codes) => error instanceof Refusal && codes.includes(error.code);
+
+/** @param {unknown} error */
+export const isDenied = (error) => hasCode(error, "permission_denied");
+
+/** @param {unknown} error */
+export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/** @type {Login} */
+let login = { token: () => null, rejected() {} };
+let isFrozen = false;
+
+/** @type {Set<AbortController>} */
+const pending = new Set();
+
+/** @param {Login} owner */
+export function useLogin(owner) {
+  login = owner;
 }
 
-async function refusal(response) {
-  let told = {};
-  try {
-    told = await response.json();
-  } catch {
-    // Whoever stands between did not say it in JSON.
-  }
-  const code = told.code && typeof told.code === "string" ? told.code : response.headers.get("hstore-code") ?? `http_${response.status}`;
-  const detail = told.detail || told.message || `request failed with HTTP status ${response.status}`;
-  if (response.status === 401) onSignIn(new Refusal(code, detail, 401));
-  return new Refusal(code, detail, response.status);
+/** Fails the requests that wait for a response. They would use up the browser's connections to a silent node. */
+export function abortPending() {
+  for (const request of pending) request.abort();
 }
 
-/** The response to a request; a refusal is thrown. */
-export async function ask(path, options = {}) {
-  let response;
+/** Stops all work of the page: from now on, only a request with its own token ever returns. */
+export function freeze() {
+  isFrozen = true;
+  abortPending();
+}
+
+/** @type {(response: Response) => Promise<Refusal>} */
+async function refusalOf(response) {
+  const { headers, status } = response;
+  // The gateway's body has only etcd's text. A proxy's may not be JSON.
+  const problem = headers.has("hstore-code") ? {} : await response.json().catch(() => ({}));
+  const code = headers.get("hstore-code") ?? problem.code ?? `http_${status}`;
+  const detail = headers.get("hstore-detail") ?? problem.detail;
+  return new Refusal(
+    code,
+    detail ?? `the response has HTTP status ${status}`,
+    status,
+    headers.get("hstore-outcome") ?? undefined,
+  );
+}
+
+/** @type {<T>(path: string, options: Options, read: (response: Response) => T | Promise<T>) => Promise<T>} */
+async function send(path, { json, timeoutMs = TIMEOUT_MS, token: ownToken, ...options }, read) {
+  const unlessFrozen = async () => isFrozen && !ownToken && new Promise(() => {});
+  await unlessFrozen();
+  const token = ownToken ?? login.token();
+  const request = new AbortController();
+  const timer = setTimeout(() => request.abort(), timeoutMs);
+  pending.add(request);
   try {
     // A proxy may serve the dashboard under a path of its own.
-    response = await fetch(`.${path}`, {
+    const response = await fetch(`.${path}`, {
       // With "omit", the browser would not present its client certificate.
       credentials: "same-origin",
       cache: "no-store",
       redirect: "error",
+      body: json === undefined ? undefined : JSON.stringify(json),
       ...options,
-      headers: headers(options.headers),
+      headers: {
+        ...(json !== undefined && { "Content-Type": "application/json" }),
+        ...(token && { Authorization: `Bearer ${token}` }),
+        ...options.headers,
+      },
+      signal: AbortSignal.any(options.signal ? [request.signal, options.signal] : [request.signal]),
     });
+    if (response.ok) return await read(response);
+    const refusal = await refusalOf(response);
+    if (refusal.status === 401 && token === login.token() && !isFrozen) login.rejected(refusal);
+    throw refusal;
   } catch (error) {
-    if (options.signal?.aborted) throw error;
-    throw new Refusal("unreachable", "cannot connect to the node", 0);
+    if (error instanceof Refusal || options.signal?.aborted) throw error;
+    throw new Refusal(
+      "unreachable",
+      request.signal.aborted ? "the node does not respond" : "the connection to the node failed",
+    );
+  } finally {
+    clearTimeout(timer);
+    pending.delete(request);
+    await unlessFrozen();
   }
-  if (!response.ok) throw await refusal(response);
-  return response;
 }
 
-export const get = async (path, options) => (await ask(path, options)).json();
+/** Returns a response whose body is still to be read. @type {(path: string, options?: Options) => Promise<Response>} */
+export const ask = (path, options = {}) => send(path, options, (response) => response);
 
-export async function post(path, body, options = {}) {
-  const sent = { ...options, method: options.method || "POST" };
-  if (body !== undefined) {
-    sent.body = JSON.stringify(body);
-    sent.headers = { "Content-Type": "application/json", ...options.headers };
-  }
-  const text = await (await ask(path, sent)).text();
-  return text ? JSON.parse(text) : null;
-}
+/** Returns the JSON of a response, or null if it is empty. @type {(path: string, options?: Options) => Promise<any>} */
+export const get = (path, options = {}) =>
+  send(path, options, async (response) => JSON.parse((await response.text()) || "null"));
 
-/** Signs in; the refusal of a wrong password is thrown. */
-export async function signIn(name, password) {
-  signOut();
-  // With `hasleader`, a node without a quorum fails at once instead of at the deadline.
-  const told = await post("/v3/auth/authenticate", { name, password }, { headers: { hasleader: "true" } });
-  sessionStorage.setItem(TOKEN, told.token);
-}
+/** Reads by POST. Changes go through `write`. @type {(path: string, json: unknown, options?: Options) => Promise<any>} */
+export const query = (path, json, options = {}) =>
+  get(path, { method: "POST", json, headers: path.startsWith("/v3/") ? NEEDS_LEADER : {}, ...options });
 
-const pause = (ms, signal) =>
+/** Waits until the time has passed or the signal is aborted. @type {(ms: number, signal: AbortSignal) => Promise<void>} */
+export const pause = (ms, signal) =>
   new Promise((resolve) => {
-    const timer = setTimeout(resolve, ms);
-    signal.addEventListener("abort", () => {
-      clearTimeout(timer);
-      resolve();
-    });
+    if (signal.aborted) resolve();
+    AbortSignal.any([signal, AbortSignal.timeout(ms)]).addEventListener("abort", () => resolve());
   });
-
-/** Parts of a text that comes piece by piece, each ended by the separator. */
-export async function* blocks(body, separator = "\n\n") {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return;
-    rest += value;
-    let end;
-    while ((end = rest.indexOf(separator)) >= 0) {
-      yield rest.slice(0, end);
-      rest = rest.slice(end + separator.length);
-    }
-  }
-}
-
-function event(block) {
-  const found = { name: "message", id: null, data: "" };
-  for (const line of block.split("\n")) {
-    if (line.startsWith("event: ")) found.name = line.slice(7);
-    else if (line.startsWith("id: ")) found.id = line.slice(4);
-    else if (line.startsWith("data: ")) found.data += line.slice(6);
-  }
-  return found;
-}
-
-/** Returns whether a watch failed because the events since its last one are unavailable. */
-const isGap = (refused) => refused.code === "compacted" || refused.code === "cluster_mismatch";
-
-/**
- * Listens to a stream of events until the signal says to stop, and comes back when it breaks.
- * `on.event(name, data)`, `on.open()`, `on.lost(refusal)`. EventSource is not used: it cannot say
- * who asks.
- */
-export async function listen(path, signal, on) {
-  let last = null;
-  let cluster = null;
-  let wait = 250;
-  while (!signal.aborted) {
-    try {
-      const known = last === null ? {} : { "Last-Event-ID": last };
-      const pinned = cluster === null ? "" : `${path.includes("?") ? "&" : "?"}cluster=${cluster}`;
-      const response = await ask(path + pinned, {
-        signal,
-        headers: { Accept: "text/event-stream", ...known },
-      });
-      on.open?.();
-      wait = 250;
-      for await (const block of blocks(response.body)) {
-        const heard = event(block);
-        if (heard.id !== null) last = heard.id;
-        // An event ID is valid only on the cluster that issued it.
-        if (heard.name === "open" && heard.id !== null) cluster = JSON.parse(heard.data).cluster ?? null;
-        // One that says nothing only says where to go on.
-        if (heard.data) on.event(heard.name, JSON.parse(heard.data));
-      }
-      if (!signal.aborted) on.lost?.(new Refusal("unreachable", "event stream closed", 0));
-    } catch (error) {
-      if (signal.aborted) return;
-      const refused = error instanceof Refusal ? error : new Refusal("unreachable", "event stream interrupted", 0);
-      on.lost?.(refused);
-      // What happened meanwhile cannot be told any more; what comes next can.
-      if (isGap(refused) && last !== null) [last, cluster] = [null, null];
-      // What was refused for a reason is not asked for again by itself.
-      else if (refused.status >= 400 && refused.status < 500 && refused.status !== 429) return;
-    }
-    await pause(wait, signal);
-    wait = Math.min(wait * 2, 2000);
-  }
-}

@@ -1,6 +1,7 @@
 // The last minutes as lines, in SVG. The legend shows the newest values, and a tooltip those under the pointer.
 
 import { cluster, fetchPast, PAST_MS } from "./cluster.js";
+import { isLive } from "./connection.js";
 import { $, h, put, s, say } from "./dom.js";
 import { clock, count, micros, rate } from "./text.js";
 
@@ -68,7 +69,7 @@ const showsDay = () => $("chart-span").value === "day";
 const samples = () => (showsDay() ? day.samples : cluster.past);
 
 async function refreshDay() {
-  if (!showsDay() || !cluster.connected || cluster.signedOut || !cluster.state || Date.now() < day.dueAt) return;
+  if (!showsDay() || !isLive() || Date.now() < day.dueAt) return;
   day.dueAt = Date.now() + DAY_STEP_MS;
   day.samples = await fetchPast(cluster.state, "?span=day");
   drawCharts();

@@ -1,24 +1,27 @@
 // What is known of the cluster: the newest state, the last minutes of it, and what happened. Views
 // ask to be told of changes; they hold nothing of their own.
 
-import { get, listen } from "./api.js";
+import { get } from "./api.js";
 
 /** How much of the past the charts have: what nodes keep of it. */
 export const PAST_MS = 10 * 60 * 1000;
 
+/**
+ * @typedef {{ id: number, name: string, client_address: string, state: string, health: string, voter: boolean }} Member
+ * @typedef {{ cluster: { id: string, name: string }, via: number, health: { level: string, sentence: string }, leader: number | null,
+ *   term: number, revision: number, commit: number, applied: number, joint: boolean, quorum: boolean, settings: number,
+ *   alarms: { kind: string, node: number }[], versions: string[], members: Member[], events: import("./events.js").ClusterEvent[] }} State
+ */
+
 export const cluster = {
   /** The newest state, or null while nothing was heard. */
-  state: null,
-  /** Whether the node that serves this page answers. */
-  connected: false,
-  /** What is wrong with the connection, in words. */
-  trouble: "",
+  state: /** @type {State} */ (null),
   /** One look a second: { at, requests, p50, p99, sync, writes... }. */
   past: [],
-  /** Whether the node requires a sign-in. */
-  signedOut: false,
+  /** Whether a demo serves this page. */
+  isDemo: false,
   /** In a demo, the true state of its nodes and links, which no single node knows. */
-  demo: null,
+  demo: /** @type {Pick<State, "members" | "leader" | "term"> | null} */ (null),
 };
 
 const listeners = new Set();
@@ -27,8 +30,8 @@ export function follow(listener) {
   listeners.add(listener);
 }
 
-function tell(what) {
-  for (const listener of listeners) listener(what);
+function tell() {
+  for (const listener of listeners) listener();
 }
 
 export const member = (id) => cluster.state?.members.find((row) => row.id === id);
@@ -107,7 +110,7 @@ async function recall(state) {
   const live = cluster.past.filter((look) => !look.recalled);
   const first = live.length ? live[0].at : Date.now();
   cluster.past = [...looks.filter((look) => look.at < first && look.at >= Date.now() - PAST_MS), ...live];
-  tell("state");
+  tell();
 }
 
 function accept(state) {
@@ -116,7 +119,7 @@ function accept(state) {
   cluster.state = state;
   if (before?.cluster.id !== state.cluster.id) recall(state);
   remember(state);
-  tell("state");
+  tell();
 }
 
 function change(told) {
@@ -135,45 +138,12 @@ function standing(told) {
   if (!state) return;
   const rows = state.members.map((row) => (row.id === told.node ? { ...row, role: told.role, term: told.term } : row));
   cluster.state = { ...state, term: told.term, leader: told.leader, quorum: told.quorum, members: rows };
-  tell("state");
+  tell();
 }
 
-let stop = null;
-
-/** Begins to listen; again is no harm. */
-export function begin() {
-  if (stop) return;
-  stop = new AbortController();
-  listen("/cluster/events", stop.signal, {
-    open() {
-      cluster.connected = true;
-      cluster.trouble = "";
-      tell("connection");
-    },
-    lost(refused) {
-      cluster.connected = false;
-      cluster.trouble = refused.message;
-      tell("connection");
-      // After other failures `listen` retries, and must remain stoppable.
-      if (refused.status >= 400 && refused.status < 500 && refused.status !== 429) stop = null;
-    },
-    event(name, data) {
-      if (name === "state") accept(data);
-      else if (name === "change") change(data);
-      else if (name === "standing") standing(data);
-    },
-  });
+/** Applies an event of `/cluster/events`. */
+export function receive(name, data) {
+  if (name === "state") accept(data);
+  else if (name === "change") change(data);
+  else if (name === "standing") standing(data);
 }
-
-/** Stops listening: a page that nobody looks at holds no connection. */
-export function end() {
-  stop?.abort();
-  stop = null;
-}
-
-/** A node's log behind a line. */
-export const logs = (id, after, limit, signal) =>
-  get(`/cluster/nodes/${id}/logs?after=${after}&limit=${limit}`, { signal });
-
-/** Returns the ID of the cluster that serves this page. */
-export const clusterId = () => String(cluster.state?.cluster.id);

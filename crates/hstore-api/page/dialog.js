@@ -1,169 +1,152 @@
-// Questions before something happens, the form to sign in, and what came of it.
+// Modal dialogs: forms, confirmations and details. One dialog can open another above it.
+//
+// Invariant: a form stays open, with its input, until its action has succeeded or the user cancels it.
 
+import { messageOf } from "./api.js";
 import { cluster } from "./cluster.js";
 import { $, h, put } from "./dom.js";
+import { notice } from "./notice.js";
 import { plain } from "./text.js";
 
-let timer;
+/**
+ * `typed` is a word that the user must enter. `other` labels a second submit button.
+ * @typedef {{ name: string, label: string, type?: string, value?: string, required?: boolean, options?: string[][], autocomplete?: string, onchange?: (form: HTMLFormElement) => void }} Field
+ * @typedef {{ title: string, text: unknown, submit: string, fields?: Field[], other?: string, danger?: boolean, typed?: string | null }} Form
+ * @typedef {Record<string, string> & { file?: File }} Values
+ */
 
-/** Says what happened, for a while; a refusal stays until the next word. */
-export function notice(text, bad = false) {
-  const place = $("notice");
-  clearTimeout(timer);
-  place.hidden = !text;
-  place.className = bad ? "bad" : "";
-  put(place, text && plain(text));
-  if (!bad) timer = setTimeout(() => (place.hidden = true), 8000);
+/** Everything outside of the top dialog is inert, so the progress of a write is shown within it. @param {HTMLElement} progress */
+const placeProgress = (progress) =>
+  ([...document.querySelectorAll("dialog[open]")].at(-1) ?? $("messages")).prepend(progress);
+
+/** @type {(title: unknown, content: HTMLElement) => { dialog: HTMLDialogElement, close: () => void, closed: Promise<void> }} */
+function open(title, content) {
+  const heading = h("h2", { id: `dialog-title-${document.querySelectorAll("dialog").length}` }, title);
+  const dialog = h("dialog", { "aria-labelledby": heading.id }, heading, content);
+  const progress = $("progress");
+  /** @type {() => void} */
+  let close = () => {};
+  const closed = new Promise((resolve) => {
+    close = () => {
+      dialog.close();
+      dialog.remove();
+      placeProgress(progress);
+      resolve(undefined);
+    };
+  });
+  dialog.addEventListener("close", close);
+  dialog.addEventListener("click", (/** @type {{ target: Element }} */ { target }) => target.closest("a") && close());
+  document.body.append(dialog);
+  dialog.showModal();
+  placeProgress(progress);
+  return { dialog, close, closed };
 }
 
-let queue = Promise.resolve();
+/** Shows content until the user closes the dialog. @type {(title: unknown, content: unknown) => Promise<void>} */
+export function inform(title, content) {
+  const button = h("button", { type: "button", onclick: () => close() }, "Close");
+  const { close, closed } = open(title, h("div", {}, content, h("div", { class: "row end" }, button)));
+  button.focus({ preventScroll: true });
+  return closed;
+}
 
-/** Not a submit button, because Enter presses the first of those. */
-const cancel = () => h("button", { type: "button", onclick: () => $("dialog").close("") }, "Cancel");
+/** @param {Field} field */
+function fieldRow({ name, label, options, value, type = "text", required, autocomplete, onchange }) {
+  autocomplete ??= type === "password" ? "new-password" : "off";
+  const input = options
+    ? h(
+        "select",
+        { name, required },
+        options.map(([of, word]) => h("option", { value: of }, word)),
+      )
+    : h("input", { name, type, required, autocomplete, autocapitalize: "off", spellcheck: "false" });
+  if (value !== undefined) input.value = value;
+  input.addEventListener("change", () => onchange?.(input.form));
+  return h("label", {}, label, " ", input);
+}
 
-const submitButton = () => $("dialog").querySelector("button:not([type])");
-
-$("dialog").addEventListener("keydown", (event) => {
+/** @type {(event: KeyboardEvent, button: HTMLButtonElement) => void} */
+function onEnter(event, button) {
   if (event.key !== "Enter") return;
-  const { target, repeat } = event;
+  const target = /** @type {HTMLInputElement} */ (event.target);
   // Browsers would open the picker of these fields.
   const isChosen = target.matches("select, [type=file]") && target.validity.valid;
   // A key that is still held from opening the dialog must not confirm it.
-  if (repeat || isChosen || target.type === "search") event.preventDefault();
-  if (isChosen && !repeat) submitButton().click();
-});
-$("dialog").addEventListener("click", ({ target }) => target.closest("a") && $("dialog").close(""));
+  if (event.repeat || isChosen) event.preventDefault();
+  if (isChosen && !event.repeat) button.click();
+}
 
-/** Shows the dialog with this content; what it was closed with. One after the other. */
-function shown(...content) {
-  const turn = queue.then(() => new Promise((resolve) => {
-    const dialog = $("dialog");
-    const form = dialog.querySelector("form");
-    put(form, ...content);
-    dialog.returnValue = "";
-    dialog.addEventListener("close", () => resolve(dialog.returnValue), { once: true });
-    dialog.showModal();
-    const first = form.querySelector("input") || form.querySelector("select") || submitButton();
+/**
+ * Shows a form, and returns whether `run` has accepted it. `run` may return a notice, or false to
+ * leave the form open. The message of its error is shown in the form.
+ * @param {Form} form
+ * @param {(values: Values, isOther: boolean, signal: AbortSignal) => Promise<string | boolean | void>} run The signal is aborted when the form closes.
+ * @returns {Promise<boolean>}
+ */
+export async function prompt({ title, text, submit, fields = [], other, danger, typed }, run) {
+  const button = h("button", { class: danger ? "danger" : "primary", disabled: Boolean(typed) }, submit);
+  const error = h("p", { class: "bad", role: "alert", hidden: true });
+  const { id, name } = cluster.state?.cluster ?? {};
+  const word = h("input", {
+    autocomplete: "off",
+    spellcheck: "false",
+    oninput: () => (button.disabled = word.value !== typed),
+  });
+  const inputs = h("fieldset", {}, fields.map(fieldRow), typed && h("label", {}, `Type ${typed} to confirm`, word));
+  const buttons = h("fieldset", { class: "row" }, button, other && h("button", {}, other));
+  const cancel = h("button", { type: "button", onclick: () => close() }, "Cancel");
+  const form = h(
+    "form",
+    { onsubmit, onkeydown: (/** @type {KeyboardEvent} */ event) => onEnter(event, button) },
+    h("div", { class: "text" }, text),
+    id && h("p", { class: "quiet" }, "Cluster ", plain(name), ` (${id})`),
+    error,
+    inputs,
+    h("div", { class: "row end" }, cancel, buttons),
+  );
+  const { dialog, close, closed } = open(plain(title), form);
+  const lifetime = new AbortController();
+  let isAccepted = false;
+
+  /** @param {boolean} isBusy */
+  function setBusy(isBusy) {
+    inputs.disabled = buttons.disabled = isBusy;
+    form.ariaBusy = isBusy ? "true" : null;
+    // Closing the form does not take back a request that has been sent.
+    put(cancel, isBusy ? "Close" : "Cancel");
+    /** @type {HTMLInputElement} */
+    const first = isBusy ? cancel : (form.querySelector("input") ?? form.querySelector("select") ?? button);
     first.focus();
     // A prefix is there to be continued.
     if (!first.value.endsWith("/")) first.select?.();
-  }));
-  queue = turn.catch(() => {});
-  return turn;
-}
-
-/** Whether whoever sits there wants it. */
-export async function confirmed({ title, text, yes, danger, typed }) {
-  const go = h("button", { value: "yes", class: danger ? "danger" : "primary" }, yes);
-  const rows = [h("h2", { id: "dialog-title" }, plain(title)), h("p", {}, text)];
-  const { id, name } = cluster.state?.cluster ?? {};
-  if (id) rows.push(h("p", { class: "quiet" }, "Cluster ", plain(name), ` (${id})`));
-  if (typed) {
-    go.disabled = true;
-    const input = h("input", { type: "text", autocomplete: "off", spellcheck: "false", oninput: () => (go.disabled = input.value !== typed) });
-    rows.push(h("label", {}, `Type ${typed} to confirm`, input));
   }
-  rows.push(h("div", { class: "row end" }, cancel(), go));
-  if ((await shown(...rows)) !== "yes") return false;
-  if (!id || id === cluster.state?.cluster.id) return true;
-  notice("Nothing was done, because another cluster now responds at this address.", true);
-  return false;
-}
 
-/** Shows content until the user closes the dialog. */
-export const inform = (title, content) =>
-  shown(h("div", { class: "row" }, h("h2", { id: "dialog-title" }, title), h("span", { class: "push" }), h("button", { value: "" }, "Close")), content);
-
-/** What was filled in, with the button that was pressed; null when nothing is to happen. */
-export async function answered({ title, text, fields, buttons, error = "" }) {
-  const inputs = fields.map(({ name, label, options, value, type = "text", required }) => {
-    const input = options
-      ? h("select", { required }, options.map(([of, word]) => h("option", { value: of }, word)))
-      : h("input", { type, required, autocomplete: type === "password" ? "new-password" : "off", autocapitalize: "off", spellcheck: "false" });
-    if (value !== undefined) input.value = value;
-    return { name, input, row: h("label", {}, label, " ", input) };
-  });
-  const button = await shown(
-    h("h2", { id: "dialog-title" }, plain(title)),
-    h("p", {}, text),
-    error && h("p", { class: "bad", role: "alert" }, plain(error)),
-    inputs.map(({ row }) => row),
-    h("div", { class: "row end" }, cancel(), buttons.map(([value, word], at) => h("button", { value, class: at ? null : "primary" }, word))),
-  );
-  const values = inputs.map(({ name, input }) => [name, input.files?.[0] ?? input.value]);
-  for (const { input } of inputs) if (input.type === "password") input.value = "";
-  return button ? Object.fromEntries([["button", button], ...values]) : null;
-}
-
-/** A name and a password; null when nobody wants to say. */
-export async function credentials(why) {
-  const name = h("input", { type: "text", name: "user", autocomplete: "username", required: true });
-  const password = h("input", { type: "password", name: "password", autocomplete: "current-password" });
-  const told = await shown(
-    h("h2", { id: "dialog-title" }, "Sign in"),
-    h("p", { class: why.bad ? "bad" : "quiet" }, why.text),
-    h("label", {}, "User", name),
-    h("label", {}, "Password", password),
-    h("div", { class: "row end" }, cancel(), h("button", { value: "yes", class: "primary" }, "Sign in")),
-  );
-  const given = told === "yes" ? { name: name.value, password: password.value } : null;
-  password.value = "";
-  return given;
-}
-
-/** The open menu: { button, listeners }. */
-let menu = null;
-
-function closeMenu(refocus) {
-  if (!menu) return;
-  const { button, listeners } = menu;
-  menu = null;
-  listeners.abort();
-  button.setAttribute("aria-expanded", "false");
-  if (refocus) button.focus();
-  $("menu").hidden = true;
-}
-
-function menuKey(event) {
-  const items = [...$("menu").children];
-  const at = items.indexOf(document.activeElement);
-  const next = { ArrowDown: (at + 1) % items.length, ArrowUp: Math.max(at, 0) - 1, Home: 0, End: -1 }[event.key];
-  if (next !== undefined) {
+  /** @param {SubmitEvent} event */
+  async function onsubmit(event) {
     event.preventDefault();
-    items.at(next).focus();
-  } else if (event.key === "Escape" || event.key === "Tab") closeMenu(true);
+    const values = /** @type {Values} */ (Object.fromEntries(new FormData(form)));
+    error.hidden = true;
+    setBusy(true);
+    try {
+      const result = await run(values, event.submitter !== button, lifetime.signal);
+      if (result === false) return setBusy(false);
+      isAccepted = true;
+      close();
+      if (typeof result === "string") notice(result);
+    } catch (failure) {
+      if (failure === lifetime.signal.reason) return;
+      if (!dialog.open) return notice(`${title}: ${messageOf(failure)}`, true);
+      put(error, plain(messageOf(failure)));
+      error.hidden = false;
+      setBusy(false);
+    }
+  }
+
+  setBusy(false);
+  await closed;
+  lifetime.abort();
+  return isAccepted;
 }
 
-function openMenu(button, items, focused) {
-  closeMenu(false);
-  const list = $("menu");
-  put(list, items.map(({ label, danger, run }) =>
-    h("button", { type: "button", role: "menuitem", tabindex: -1, class: danger ? "danger" : null, onclick: () => { closeMenu(true); run(); } }, label)));
-  list.setAttribute("aria-label", button.getAttribute("aria-label"));
-  list.hidden = false;
-  // The menu is outside of the table, whose scroll container would clip it.
-  const box = button.getBoundingClientRect();
-  const upwards = box.bottom + list.offsetHeight + 8 > innerHeight && box.top > list.offsetHeight;
-  list.style.top = `${scrollY + (upwards ? box.top - list.offsetHeight - 4 : box.bottom + 4)}px`;
-  list.style.left = `${scrollX + Math.max(4, box.right - list.offsetWidth)}px`;
-  button.setAttribute("aria-expanded", "true");
-  menu = { button, listeners: new AbortController() };
-  const options = { signal: menu.listeners.signal };
-  addEventListener("keydown", menuKey, options);
-  addEventListener("pointerdown", ({ target }) => list.contains(target) || button.contains(target) || closeMenu(false), options);
-  for (const name of ["resize", "hashchange"]) addEventListener(name, () => closeMenu(false), options);
-  [...list.children].at(focused).focus();
-}
-
-/** A button that opens a menu. `items()` returns [{ label, danger, run }] each time it opens. */
-export function menuButton(label, items) {
-  const button = h("button", { type: "button", class: "menu-button", "aria-label": label, "aria-haspopup": "menu", "aria-expanded": "false" }, "⋯");
-  button.addEventListener("click", () => (menu?.button === button ? closeMenu(true) : openMenu(button, items(), 0)));
-  button.addEventListener("keydown", (event) => {
-    if (event.key !== "ArrowDown" && event.key !== "ArrowUp") return;
-    event.preventDefault();
-    event.stopPropagation();
-    openMenu(button, items(), event.key === "ArrowUp" ? -1 : 0);
-  });
-  return button;
-}
+/** Returns whether the user agrees. @param {Form} question */
+export const confirmed = (question) => prompt(question, async () => {});

@@ -1,6 +1,6 @@
 // The findings and measurements of `doctor`, which the serving node runs.
 
-import { post } from "./api.js";
+import { LONG_MS, query } from "./api.js";
 import { h } from "./dom.js";
 import { pagedList, table } from "./list.js";
 import { count, micros, plain, size } from "./text.js";
@@ -30,9 +30,9 @@ const measurements = ({ name, address, state, lag, version, round_trip_us, clock
   open_files_max ? `${count(open_files)} of ${count(open_files_max)}` : "–",
 ];
 
-export const doctor = view("doctor", "Doctor", async ({ signal }) => {
+export const doctor = view("doctor", "Doctor", async (signal) => {
   /** @type {{ findings: Finding[], nodes: Measured[] }} */
-  const { findings, nodes } = await post("/cluster/doctor", undefined, { signal });
+  const { findings, nodes } = await query("/cluster/doctor", undefined, { signal, timeoutMs: LONG_MS });
   const problems = findings.filter(({ severity }) => severity !== "note").length;
   const verdict = h("strong", { class: problems ? "bad" : "good" }, problems ? `✕ ${count(problems)} ${problems === 1 ? "problem" : "problems"} found` : "✓ No problems found");
   return [

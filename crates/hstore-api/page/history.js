@@ -3,8 +3,9 @@
 import { get } from "./api.js";
 import { diff } from "./diff.js";
 import { h, put } from "./dom.js";
-import { bytesField } from "./store.js";
-import { bytesOf, count, formatJson, inPath, plain, show, size, textOf, zone } from "./text.js";
+import { may } from "./login.js";
+import { bytesField, keyPath } from "./store.js";
+import { bytesOf, count, formatJson, plain, show, size, textOf, zone } from "./text.js";
 import { button, failure, hint } from "./view.js";
 
 /** @typedef {{ revision: number, deleted: boolean, version: number, lease?: string, time?: string, time_doubtful?: boolean, user?: string, lease_ended?: boolean }} HistoryRecord */
@@ -24,20 +25,24 @@ export function historyPanel(key, { isRaw, current, restore }) {
   const panel = h("div", { id: "past" });
   const newest = button("Show the newest revisions", () => open());
   let latest = 0;
+  let hasFailed = false;
 
   async function open(before = 0) {
     const turn = (latest += 1);
     newest.hidden = !before;
+    hasFailed = false;
     try {
       // The extra record is the base of the last difference.
       /** @type {{ records: HistoryRecord[] }} */
-      const { records } = await get(`/history/${inPath(key)}?limit=${PAGE_RECORDS + 1}${before ? `&before=${before}` : ""}`);
+      const { records } = await get(`${keyPath("/history", key)}&limit=${PAGE_RECORDS + 1}${before ? `&before=${before}` : ""}`);
       if (turn !== latest) return;
       put(panel, h("h4", {}, "History"), newest, !records.length && hint("No history for this key."),
         records.slice(0, PAGE_RECORDS).map((record, at) => row(record, records[at + 1])),
         records.length > PAGE_RECORDS && button("Show older revisions", () => open(records[PAGE_RECORDS - 1].revision)));
     } catch (error) {
-      if (turn === latest) put(panel, failure(error));
+      if (turn !== latest) return;
+      put(panel, failure(error));
+      hasFailed = true;
     }
   }
 
@@ -50,7 +55,7 @@ export function historyPanel(key, { isRaw, current, restore }) {
     const content = () => h("div", {},
       !previous && version > 1 && hint("Earlier revisions are compacted, so this is the whole value."),
       showDiff(previous && !previous.deleted ? [bytesField(previous, "value"), value] : [value], isRaw()),
-      revision !== current() && button("Restore this value", () => restore({ value, revision, lease })));
+      revision !== current() && button("Restore this value", () => restore({ value, revision, lease }), { disabled: !may("writable", key) }));
     const box = h("details", {}, summary);
     box.addEventListener("toggle", () => {
       summary.nextSibling?.remove();
@@ -59,14 +64,15 @@ export function historyPanel(key, { isRaw, current, restore }) {
     return box;
   }
 
-  /** Follows a change of the key, unless that would remove the revisions that the user is reading. */
-  function changed() {
-    if (!latest) return;
+  /** Follows a read of the key, unless that would remove the revisions that the user is reading. @param {boolean} hasChanged */
+  function follow(hasChanged) {
+    if (hasFailed) open();
+    if (!latest || !hasChanged) return;
     if (newest.hidden && !panel.querySelector("[open]")) open();
     else newest.hidden = false;
   }
 
-  return { panel, open, changed };
+  return { panel, open, follow };
 }
 
 /** Formats a time with its milliseconds and its zone, so that the CLI finds the same revision by it. @param {string} time */
@@ -92,7 +98,7 @@ function linesOf(values, isRaw) {
 }
 
 /** Shows the difference of two values, or all of one. @type {(values: Uint8Array[], isRaw: boolean) => HTMLElement} */
-function showDiff(values, isRaw) {
+export function showDiff(values, isRaw) {
   const [after, before = []] = linesOf(values, isRaw).reverse();
   const lines = diff(before, after);
   const [added, removed] = ["new", "old"].map((wanted) => lines.filter(({ kind }) => kind === wanted).length);

@@ -1,121 +1,123 @@
-// The log of each node, as it grows. Only the view that is open asks.
+// The logs of the nodes, as they grow.
 
-import { cluster, follow, logs } from "./cluster.js";
+import { get, messageOf } from "./api.js";
+import { cluster } from "./cluster.js";
 import { $, h, put, say } from "./dom.js";
+import { unlessRoot } from "./login.js";
+import { poller } from "./poll.js";
 import { clock, plain } from "./text.js";
+
+/**
+ * @typedef {{ number: number, time_ms: number, level: string, target: string, text: string, node: string }} Line
+ * @typedef {import("./cluster.js").Member} Member
+ */
 
 const LEVELS = ["ERROR", "WARN", "INFO", "DEBUG", "TRACE"];
 const LINES_MAX = 3000;
-const EVERY_MS = 1000;
+const SHOWN_LINES_MAX = 1000;
+const REQUEST_LINES = 500;
 
-let open = null;
-let paused = false;
-/** Repeating a denied request would fill the audit log. */
-let denied = false;
-/** For each node the number of its last line that is here. */
-let heard = new Map();
+const [node, level, filter] = ["log-node", "log-level", "log-text"].map(
+  (id) => /** @type {HTMLSelectElement} */ ($(id)),
+);
+const polling = poller($("log-warning"), update);
+
+/** The number of each node's last line that has been read. @type {Map<number, number>} */
+const positions = new Map();
+/** @type {Line[]} */
 let lines = [];
-const refusals = new Map();
+let isPaused = false;
 
-const wanted = () => $("log-node").value;
-
-function fits(line) {
-  const text = $("log-text").value.toLowerCase();
+/** @param {Line} line */
+function matches(line) {
+  const text = filter.value.toLowerCase();
   return (
-    LEVELS.indexOf(line.level) <= LEVELS.indexOf($("log-level").value) &&
-    (!text || line.text.toLowerCase().includes(text) || line.target.toLowerCase().includes(text))
+    LEVELS.indexOf(line.level) <= LEVELS.indexOf(level.value) &&
+    [line.text, line.target].some((part) => part.toLowerCase().includes(text))
   );
 }
 
 function draw() {
-  const place = $("log");
-  const atEnd = place.scrollHeight - place.scrollTop - place.clientHeight < 40;
-  const several = wanted() === "all";
-  const shown = lines.filter(fits).slice(-1000);
-  put(place, shown.map((line) =>
-    h("li", { class: line.level.toLowerCase() }, h("time", {}, clock(line.time_ms)), several ? h("span", { class: "who" }, line.who) : "",
-      h("span", { class: "level" }, line.level), h("span", { class: "target" }, line.target), plain(line.text))));
-  const wrong = [...refusals.values()].join("; ");
-  say($("log-count"), denied ? "This view requires the root role." : `${shown.length} of ${lines.length} lines${paused ? ", paused" : ""}${wrong ? `; ${wrong}` : ""}`);
-  if (atEnd) place.scrollTop = place.scrollHeight;
+  const list = $("log");
+  const isAtEnd = list.scrollHeight - list.scrollTop - list.clientHeight < 40;
+  const shown = lines.filter(matches).slice(-SHOWN_LINES_MAX);
+  put(
+    list,
+    shown.map((line) =>
+      h(
+        "li",
+        { class: line.level.toLowerCase() },
+        h("time", {}, clock(line.time_ms)),
+        node.value === "all" && h("span", { class: "who" }, line.node),
+        h("span", { class: "level" }, line.level),
+        h("span", { class: "target" }, line.target),
+        plain(line.text),
+      ),
+    ),
+  );
+  say($("log-count"), lines.length ? `${shown.length} of ${lines.length} lines${isPaused ? ", paused" : ""}` : "");
+  if (isAtEnd) list.scrollTop = list.scrollHeight;
 }
 
-async function look(signal) {
-  const state = cluster.state;
-  if (!state || paused || denied) return;
-  const rows = state.members.filter((row) => row.state === "up" && (wanted() === "all" || String(row.id) === wanted()));
-  const asked = rows.map(async (row) => {
-    try {
-      const told = await logs(row.id, heard.get(row.id) || 0, 500, signal);
-      refusals.delete(row.id);
-      if (told.lines.length || told.last < (heard.get(row.id) || 0)) heard.set(row.id, told.last);
-      return told.lines.map((line) => ({ ...line, who: row.name }));
-    } catch (refused) {
-      denied ||= refused.code === "permission_denied";
-      if (!signal.aborted) refusals.set(row.id, `${row.name}: ${refused.message}`);
-      return [];
-    }
-  });
-  const fresh = (await Promise.all(asked)).flat();
-  if (signal.aborted) return;
-  if (fresh.length) {
-    lines.push(...fresh);
-    lines.sort((a, b) => a.time_ms - b.time_ms || a.number - b.number);
-    lines = lines.slice(-LINES_MAX);
-  }
-  if (fresh.length || refusals.size || !$("log").children.length) draw();
+/** @param {Member[]} members */
+function fillNodes(members) {
+  const names = JSON.stringify(members.map(({ id, name }) => [id, name]));
+  if (node.dataset.names === names) return;
+  node.dataset.names = names;
+  const chosen = node.value;
+  put(
+    node,
+    h("option", { value: "all" }, "all nodes"),
+    members.map(({ id, name }) => h("option", { value: id, selected: String(id) === chosen }, name)),
+  );
 }
 
-async function watch(signal) {
-  while (!signal.aborted) {
-    await look(signal);
-    await new Promise((resolve) => setTimeout(resolve, EVERY_MS));
-  }
-}
-
-function again() {
-  heard = new Map();
-  lines = [];
-  refusals.clear();
-  put($("log"));
-  if (open) look(open.signal);
-}
-
-function fillNodes() {
-  const select = $("log-node");
-  const rows = cluster.state?.members || [];
-  const now = rows.map((row) => `${row.id} ${row.name}`).join("|");
-  if (select.dataset.rows === now) return;
-  select.dataset.rows = now;
-  const before = select.value || String(cluster.state?.via ?? "all");
-  put(select, h("option", { value: "all" }, "all nodes"), rows.map((row) => h("option", { value: row.id }, row.name)));
-  select.value = [...select.options].some((option) => option.value === before) ? before : "all";
-}
-
-export function openLogs() {
-  if (open) return;
-  denied = false;
-  open = new AbortController();
-  fillNodes();
-  watch(open.signal);
-}
-
-export function closeLogs() {
-  open?.abort();
-  open = null;
-}
-
-export function beginLogs() {
-  $("log-filter").addEventListener("submit", (event) => event.preventDefault());
-  $("log-node").addEventListener("change", again);
-  $("log-level").addEventListener("change", draw);
-  $("log-text").addEventListener("input", draw);
-  $("log-pause").addEventListener("click", () => {
-    paused = !paused;
-    $("log-pause").setAttribute("aria-pressed", String(paused));
+/** Adds a node's new lines, and returns why that is impossible, if so. @type {(member: Member, signal: AbortSignal) => Promise<string>} */
+async function readLog({ id, name, state }, signal) {
+  if (state !== "up") return `${name} does not respond, so its log is available only on its host.`;
+  const after = positions.get(id) ?? 0;
+  try {
+    /** @type {{ lines: Line[], last: number }} */
+    const page = await get(`/cluster/nodes/${id}/logs?after=${after}&limit=${REQUEST_LINES}`, { signal });
+    // A node that has restarted counts from the start.
+    if (page.lines.length || page.last < after) positions.set(id, page.lines.length ? page.last : 0);
+    if (!page.lines.length) return "";
+    lines = [...lines, ...page.lines.map((line) => ({ ...line, node: name }))]
+      .sort((a, b) => a.time_ms - b.time_ms || a.number - b.number)
+      .slice(-LINES_MAX);
     draw();
-  });
-  follow((what) => {
-    if (what === "state" && open) fillNodes();
-  });
+    return "";
+  } catch (error) {
+    return `${name}: ${messageOf(error)}`;
+  }
 }
+
+/** @param {AbortSignal} signal */
+async function update(signal) {
+  const { members } = cluster.state;
+  fillNodes(members);
+  if (unlessRoot()) return say($("log-gaps"), `This view ${unlessRoot()}.`);
+  if (isPaused) return;
+  const gaps = await Promise.all(
+    members.filter(({ id }) => ["all", String(id)].includes(node.value)).map((member) => readLog(member, signal)),
+  );
+  signal.throwIfAborted();
+  say($("log-gaps"), gaps.join(" ").trim());
+}
+
+export const logs = { open: polling.restart, close: polling.stop };
+
+$("log-filter").addEventListener("submit", (event) => event.preventDefault());
+level.addEventListener("change", draw);
+filter.addEventListener("input", draw);
+node.addEventListener("change", () => {
+  positions.clear();
+  lines = [];
+  draw();
+  polling.restart();
+});
+$("log-pause").addEventListener("click", () => {
+  isPaused = !isPaused;
+  $("log-pause").ariaPressed = String(isPaused);
+  draw();
+});

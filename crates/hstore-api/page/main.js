@@ -1,150 +1,145 @@
-// The page: views by the part of the address behind the hash, one stream of events for all of them.
+// Connects the login, the connection and the views. The address after the hash selects the view.
 
-import { ask, isSignedIn, signIn, signOut, whenAsked } from "./api.js";
+import { ask } from "./api.js";
 import { backups } from "./backups.js";
 import { drawCharts } from "./charts.js";
-import { begin, cluster, end, follow } from "./cluster.js";
-import { credentials, notice } from "./dialog.js";
+import { cluster, follow, receive } from "./cluster.js";
+import { connect, disconnect, isLost, useConnection } from "./connection.js";
 import { doctor } from "./doctor.js";
 import { $ } from "./dom.js";
 import { drawEvents } from "./events.js";
 import { functions } from "./functions.js";
 import { drawHealth } from "./health.js";
-import { beginKeys, closeKeys, openKeys } from "./keys.js";
+import { keys, keysDraft, restoreKeysDraft } from "./keys.js";
 import { leases } from "./leases.js";
-import { closeLoad, openLoad } from "./load.js";
-import { beginLogs, closeLogs, openLogs } from "./logs.js";
-import { beginNodes, drawNodes } from "./nodes.js";
+import { load } from "./load.js";
+import { acceptCaller, beginLogin, caller, login } from "./login.js";
+import { logs } from "./logs.js";
+import { drawNodes } from "./nodes.js";
+import { notice } from "./notice.js";
 import { drawPicture } from "./picture.js";
-import { beginSettings, closeSettings, openSettings } from "./settings.js";
+import { drawPlans } from "./plans.js";
+import { refreshAll } from "./poll.js";
+import { settings } from "./settings.js";
 import { users } from "./users.js";
 
+/** `open` gets the rest of the address, and is called again when that changes. @type {Record<string, { open: (rest: string) => void, close: () => void }>} */
 const VIEWS = {
   cluster: { open: draw, close() {} },
-  keys: { open: openKeys, close: closeKeys },
-  logs: { open: openLogs, close: closeLogs },
-  load: { open: openLoad, close: closeLoad },
-  settings: { open: openSettings, close: closeSettings },
-  leases, functions, users, backups, doctor,
+  keys,
+  leases,
+  functions,
+  users,
+  backups,
+  doctor,
+  logs,
+  load,
+  settings,
 };
 
-const NO_QUORUM = "This node cannot reach a quorum, which it needs to check a password. Try again, open another member's dashboard, " +
-  "use a client certificate, or run hstore-cli doctor on a member's host.";
+let view = "";
+let isDrawing = false;
 
-let view = null;
-let drawing = false;
+/** When this changes, what the views have read may no longer hold. */
+let conditions = "";
+
+const isRunning = () => login.state === "unknown" || login.state === "signed in";
 
 function draw() {
+  if (login.state === "ended") return;
   drawHealth();
-  if (view !== "cluster" || document.hidden) return;
+  if (document.hidden || login.state !== "signed in") return;
+  if (view === "keys") drawPlans();
+  if (view !== "cluster") return;
   drawPicture();
   drawNodes();
   drawCharts();
-  drawEvents(cluster.state?.events);
+  drawEvents(cluster.state.events);
 }
 
-/** Draws once, however much came since the last time. */
-function soon() {
-  if (drawing) return;
-  drawing = true;
+/** Draws once, however many events arrive before the next frame. */
+function drawSoon() {
+  if (isDrawing) return;
+  isDrawing = true;
   requestAnimationFrame(() => {
-    drawing = false;
+    isDrawing = false;
     draw();
   });
 }
 
 function go() {
+  if (login.state !== "signed in") return;
   const [name, ...rest] = location.hash.slice(1).split("/");
   const wanted = Object.hasOwn(VIEWS, name) ? name : "cluster";
   if (wanted !== view) {
-    if (view) VIEWS[view].close();
+    if (view) notice("");
+    VIEWS[view]?.close();
     view = wanted;
     for (const other of Object.keys(VIEWS)) $(`view-${other}`).hidden = other !== wanted;
-    for (const link of document.querySelectorAll("nav a")) {
-      if (link.hash === `#${wanted}`) link.setAttribute("aria-current", "page");
-      else link.removeAttribute("aria-current");
-    }
+    for (const link of document.querySelectorAll("nav a"))
+      link.ariaCurrent = link.getAttribute("href") === `#${wanted}` ? "page" : null;
   }
-  if (!cluster.signedOut) VIEWS[wanted].open(rest.join("/"));
+  VIEWS[wanted].open(rest.join("/"));
 }
 
-async function whoIsThere(refused) {
-  cluster.signedOut = $("sign-in").hidden = true;
-  end();
-  VIEWS[view].close();
-  drawHealth();
-  let why = { text: isSignedIn() ? refused.message : "This cluster requires authentication.", bad: isSignedIn() };
-  signOut();
-  for (;;) {
-    const given = await credentials(why);
-    if (!given) break;
-    try {
-      await signIn(given.name, given.password);
-      break;
-    } catch (wrong) {
-      why = { text: wrong.code === "no_quorum" ? NO_QUORUM : wrong.message, bad: true };
-    }
-  }
-  cluster.signedOut = $("sign-out").hidden = $("main").hidden = !isSignedIn();
-  $("sign-in").hidden = isSignedIn();
-  if (cluster.signedOut) {
-    $("sign-in").focus();
-    return notice("You must sign in to use the dashboard.", true);
-  }
-  notice("");
-  begin();
-  go();
+function checkConditions() {
+  if (login.state !== "signed in") return;
+  const before = conditions;
+  conditions = JSON.stringify([isLost(), cluster.state.health.level, cluster.state.quorum, caller]);
+  if (before && before !== conditions) refreshAll();
 }
 
-/** What a demo adds to the page, where this node is one. */
-async function demo() {
-  try {
-    // A node that is no demo says that it has nothing to say.
-    if ((await ask("/demo/state")).status !== 200) return;
-  } catch {
-    return;
-  }
+/** Adds the panel of a demo, if one serves this page. */
+async function addDemo() {
+  if ((await ask("/demo/state").catch(() => null))?.status !== 200) return;
+  cluster.isDemo = true;
   $("view-cluster").append($("events"));
   $("view-cluster").classList.remove("columns");
-  document.addEventListener("demo-state", ({ detail }) => {
-    const moved = detail.leader !== null && detail.leader !== cluster.demo?.leader;
+  document.addEventListener("demo-state", (event) => {
+    const { detail } = /** @type {CustomEvent} */ (event);
+    const hasMoved = detail?.leader && detail.leader !== cluster.demo?.leader;
     cluster.demo = detail;
-    // The demo proxies to the leader. The former one may be paused or cut off, with its stream still open.
-    if (moved && !cluster.signedOut && !document.hidden) {
-      end();
-      begin();
-    }
-    soon();
+    // The demo proxies to the leader. The former one may be cut off, with its stream still open.
+    if (hasMoved && isRunning()) connect();
+    drawSoon();
   });
-  await import("/demo.js");
+  const panel = "/demo.js";
+  await import(panel);
 }
 
-whenAsked((refused) => cluster.signedOut || whoIsThere(refused));
-$("sign-in").addEventListener("click", whoIsThere);
+useConnection({
+  event(name, data) {
+    if (name === "caller") acceptCaller(data, cluster.state.cluster.id);
+    else receive(name, data);
+    if (name !== "heartbeat") checkConditions();
+  },
+  changed() {
+    if (!view) go();
+    checkConditions();
+    // A hidden tab gets no frames, but its title is visible.
+    draw();
+  },
+});
+beginLogin({
+  draft: keysDraft,
+  restore: restoreKeysDraft,
+  signedIn: connect,
+  signedOut() {
+    disconnect();
+    draw();
+  },
+});
+follow(drawSoon);
 // Following this link would select a view.
-document.querySelector(".skip").addEventListener("click", (event) => {
+$("skip").addEventListener("click", (event) => {
   event.preventDefault();
   $("main").focus();
 });
-follow(soon);
-$("sign-out").hidden = !isSignedIn();
-$("sign-out").addEventListener("click", () => {
-  signOut();
-  location.reload();
-});
-beginNodes();
-beginKeys();
-beginLogs();
-beginSettings();
 addEventListener("hashchange", go);
-addEventListener("resize", soon);
-document.addEventListener("visibilitychange", () => {
-  if (document.hidden) end();
-  else if (!cluster.signedOut) begin();
-});
-matchMedia("(prefers-color-scheme: dark)").addEventListener("change", soon);
-go();
-begin();
-demo();
-// Times go on when nothing else does.
-setInterval(() => cluster.state && soon(), 1000);
+addEventListener("resize", drawSoon);
+document.addEventListener("visibilitychange", () => isRunning() && connect());
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", drawSoon);
+// Ages grow without events.
+setInterval(drawSoon, 1000);
+connect();
+addDemo();

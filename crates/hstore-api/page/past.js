@@ -1,88 +1,130 @@
 // The history of a prefix, which also finds deleted keys and restores them.
 
-import { get } from "./api.js";
+import { get, messageOf } from "./api.js";
 import { $, h, put } from "./dom.js";
 import { stamp } from "./history.js";
+import { caller, may } from "./login.js";
+import { notice } from "./notice.js";
+import { runPlan } from "./plans.js";
+import { ONCE, poller } from "./poll.js";
 import { keyLink } from "./ranges.js";
-import { prefixOf, readableSpans } from "./spans.js";
 import { bytesField } from "./store.js";
-import { bytesOf, count, inPath, plain, show, textOf, toBase64 } from "./text.js";
-import { currentPrefix } from "./tree.js";
-import { offerUndo } from "./undo.js";
-import { button, failure, hint } from "./view.js";
+import { bytesOf, count, inPath, textOf, toBase64 } from "./text.js";
+import { suggestedPrefix } from "./tree.js";
+import { button, hint, redraw } from "./view.js";
 
 /** @typedef {{ revision: number, deleted: boolean, time?: string, time_doubtful?: boolean, user?: string, lease_ended?: boolean }} PastChange */
 
 const box = /** @type {HTMLDetailsElement} */ ($("past-box"));
 const [input, onlyDeleted] = ["past-prefix", "past-deleted"].map((id) => /** @type {HTMLInputElement} */ ($(id)));
 const [list, status] = [$("past-changes"), $("past-status")];
-let loading = new AbortController();
+const polling = poller($("past-warning"), update);
 
-/** @type {() => void} */
-let onChange = () => {};
+/** The page that is shown: the changes before a revision, or the newest for 0. */
+let shown = { prefix: "", before: 0 };
+let drawn = "";
 
 export function closePast() {
-  loading.abort();
+  polling.stop();
+  drawn = "";
   put(list);
   put(status);
 }
 
-/** Shows one page of the changes before a revision. */
-async function load(before = 0, prefix = input.value) {
+export function openPast(before = 0, prefix = input.value) {
   closePast();
-  const { signal } = (loading = new AbortController());
-  put(status, hint("Loading…"));
-  try {
-    /** @type {{ changes: PastChange[], before?: number, partial: boolean, compacted_revision: number }} */
-    const page = await get(`/changes?prefix=${inPath(bytesOf(prefix))}&before=${before}&deleted=${onlyDeleted.checked}`, { signal });
+  shown = { prefix, before };
+  if (box.open) polling.restart();
+}
+
+/** @param {AbortSignal} signal */
+async function update(signal) {
+  const { prefix, before } = shown;
+  /** @type {{ changes: PastChange[], before?: number, partial: boolean, compacted_revision: number }} */
+  const page = await get(`/changes?prefix=${inPath(bytesOf(prefix))}&before=${before}&deleted=${onlyDeleted.checked}`, {
+    signal,
+  });
+  const state = JSON.stringify([page.changes, page.before, page.compacted_revision, caller.writable]);
+  if (state !== drawn) {
     const revisions = [...new Set(page.changes.map(({ revision }) => revision))];
-    put(list, revisions.map((revision) => group(prefix, page.changes.filter((change) => change.revision === revision))));
-    put(status,
+    redraw(
+      list,
+      revisions.map((revision) =>
+        group(
+          prefix,
+          page.changes.filter((change) => change.revision === revision),
+        ),
+      ),
+    );
+    redraw(status, [
       !revisions.length && hint(page.before ? `None since revision ${count(page.before)}.` : "None."),
       page.partial && hint("This revision has more changes. To find one of them, enter a longer prefix."),
-      page.before ? button("Show older changes", () => load(page.before, prefix))
-        : page.compacted_revision > 0 && hint(`The history before revision ${count(page.compacted_revision)} is compacted.`));
-  } catch (error) {
-    if (!signal.aborted) put(status, failure(error));
+      page.before
+        ? button("Show older changes", () => openPast(page.before, prefix))
+        : page.compacted_revision > 0 &&
+          hint(`The history before revision ${count(page.compacted_revision)} is compacted.`),
+    ]);
   }
+  drawn = state;
+  return before ? ONCE : undefined;
 }
 
 /** Shows the changes of one revision. @type {(prefix: string, changes: PastChange[]) => HTMLElement} */
 function group(prefix, changes) {
   const { revision } = changes[0];
-  // The values that the revision wrote stay, so that a restore removes nothing.
-  const span = { to: revision - 1, until: revision, except: [revision] };
-  const total = changes.filter(({ deleted }) => deleted).length;
-  const restoreAll = () => offerUndo({ title: [`Restoring what revision ${count(revision)} deleted under `, plain(prefix)], total }, { ...span, keys: [bytesOf(prefix)], isPrefix: true }, changed).undo();
+
+  /** @type {(key: Uint8Array, isPrefix: boolean) => Promise<unknown>} */
+  const restore = (key, isPrefix) =>
+    // The values that the revision wrote stay, so that a restore removes nothing.
+    runPlan({
+      kind: "revert",
+      keys: [toBase64(key)],
+      prefix: isPrefix,
+      to: revision - 1,
+      until: revision,
+      except: [[revision, revision]],
+    }).catch((error) => notice(`Not restored: ${messageOf(error)}`, true));
+
   /** @param {PastChange} change */
   function line(change) {
     const key = bytesField(change, "key");
-    const restore = button("Restore", () => offerUndo({ title: ["Restoring ", show(key, 200)], total: 1 }, { ...span, keys: [key], isPrefix: false }, changed).undo());
-    restore.setAttribute("aria-label", `Restore ${textOf(key) ?? toBase64(key)}`);
-    return h("li", { class: "row" }, h("span", { class: "push" }, h("span", { class: "quiet" }, change.deleted ? "deleted " : "set "), keyLink(toBase64(key))), change.deleted && restore);
+    const attributes = { "aria-label": `Restore ${textOf(key) ?? toBase64(key)}`, disabled: !may("writable", key) };
+    return h(
+      "li",
+      { class: "row" },
+      h(
+        "span",
+        { class: "push" },
+        h("span", { class: "quiet" }, change.deleted ? "deleted " : "set "),
+        keyLink(toBase64(key)),
+      ),
+      change.deleted && button("Restore", () => restore(key, false), attributes),
+    );
   }
-  return h("li", {},
-    h("div", { class: "row wrap" }, h("span", { class: "push" }, `revision ${count(revision)}`, stamp(changes[0])), total > 1 && button("Restore all", restoreAll)),
-    h("ul", {}, changes.map(line)));
+
+  const deleted = changes.filter((change) => change.deleted).map((change) => bytesField(change, "key"));
+  const restoreAll = button("Restore all", () => restore(bytesOf(prefix), true), {
+    disabled: !deleted.every((key) => may("writable", key)),
+  });
+  return h(
+    "li",
+    {},
+    h(
+      "div",
+      { class: "row wrap" },
+      h("span", { class: "push" }, `revision ${count(revision)}`, stamp(changes[0])),
+      deleted.length > 1 && restoreAll,
+    ),
+    h("ul", {}, changes.map(line)),
+  );
 }
 
-function changed() {
-  onChange();
-  if (box.open) load();
-}
-
-/** @param {() => unknown} listener Called after a restore. */
-export function beginPast(listener) {
-  onChange = listener;
-  onlyDeleted.addEventListener("change", () => load());
-  $("past-form").addEventListener("submit", (event) => {
-    event.preventDefault();
-    load();
-  });
-  box.addEventListener("toggle", async () => {
-    if (!box.open) return closePast();
-    // If the permissions cannot be read, the request reports the cause.
-    input.value = currentPrefix || (textOf((await readableSpans().catch(() => [])).map(prefixOf).find(Boolean)) ?? "");
-    await load();
-  });
-}
+onlyDeleted.addEventListener("change", () => openPast());
+$("past-form").addEventListener("submit", (event) => {
+  event.preventDefault();
+  openPast();
+});
+box.addEventListener("toggle", () => {
+  if (box.open) input.value = suggestedPrefix();
+  openPast();
+});

@@ -2,6 +2,7 @@
 // is. What it shows is said in words beside it, and in the table below.
 
 import { byName, cluster, vitals } from "./cluster.js";
+import { isLost } from "./connection.js";
 import { $, each, h, s, say } from "./dom.js";
 import { count, micros } from "./text.js";
 
@@ -11,7 +12,9 @@ const CHAR_WIDTH = 7.5;
 let svg;
 
 /** The state that is drawn: the demo's if there is one, else the serving node's. */
-const scene = () => cluster.demo || cluster.state;
+const scene = () => cluster.demo || (isLost() ? unknown(cluster.state) : cluster.state);
+
+const unknown = ({ members }) => ({ isUnknown: true, members: members.map((row) => ({ ...row, state: "unknown" })) });
 
 /** Positions in CSS pixels, so that labels have the same size in every window. */
 function places(rows, width, height) {
@@ -59,6 +62,7 @@ const short = (name) => (name.length > 14 ? `${name.slice(0, 13)}…` : name);
 
 /** What stands in a node: a sign, so that no colour is needed to know what it is. */
 function sign(row) {
+  if (row.state === "unknown") return "…";
   if (row.state === "paused") return "‖";
   if (row.state !== "up") return "✕";
   if (row.id === scene().leader) return "★";
@@ -68,7 +72,7 @@ function sign(row) {
 }
 
 function kind(row) {
-  if (row.state === "paused") return "paused";
+  if (row.state === "paused" || row.state === "unknown") return row.state;
   if (row.state !== "up") return "down";
   if (row.id === scene().leader) return "leader";
   if (row.role === "candidate") return "candidate";
@@ -76,6 +80,7 @@ function kind(row) {
 }
 
 function note(row) {
+  if (row.state === "stopped") return row.health === "standby" ? "in standby" : "not running";
   if (row.state !== "up") return row.state;
   if (row.fault) return row.fault;
   if (row.health === "no quorum") return row.health;
@@ -154,6 +159,7 @@ function updateLink(group, link, from, to) {
 }
 
 function words(state) {
+  if (state.isUnknown) return "unknown without the connection";
   const up = state.members.filter((row) => row.state === "up").length;
   const leader = state.members.find((row) => row.id === state.leader && row.state === "up");
   const lead = leader ? `${leader.name} is leader in term ${state.term}` : "no leader";

@@ -1,25 +1,27 @@
-// Reads and writes keys. Keys and values are bytes, and every write is conditional.
+// Reads and writes keys. Keys and values are bytes.
 
-import { ask, get, post, Refusal } from "./api.js";
+import { get, query, Refusal } from "./api.js";
 import { decode } from "./ranges.js";
 import { bytesOf, inPath, toBase64 } from "./text.js";
+import { write } from "./write.js";
 
 /**
  * @typedef {Uint8Array<ArrayBuffer>} Bytes
  * @typedef {{ value: Bytes, revision: number, lease?: string }} Entry
  * @typedef {{ key: string, value?: string, mod_revision: string, lease?: string }} KeyValue
- * @typedef {{ ignore_lease?: boolean, lease?: string, ttl?: number }} Expiry
+ * @typedef {{ keeps?: boolean, lease?: string, ttl?: number }} Expiry
  */
 
 /** Returns a REST field, which is either text or base64. @type {(object: Record<string, any>, name: string) => Bytes} */
-export const bytesField = (object, name) => (object[name] === undefined ? decode(object[`${name}_base64`]) : bytesOf(object[name]));
+export const bytesField = (object, name) =>
+  object[name] === undefined ? decode(object[`${name}_base64`]) : bytesOf(object[name]);
 
-/** @type {(error: unknown, ...codes: string[]) => boolean} */
-export const hasCode = (error, ...codes) => error instanceof Refusal && codes.includes(error.code);
+/** Returns the address of a key under a route. Browsers would resolve a literal `.` or `..`. @type {(route: string, key: Uint8Array) => string} */
+export const keyPath = (route, key) => `${route}/${encodeURIComponent(toBase64(key))}?key_encoding=base64`;
 
 /** @type {(request: object, signal?: AbortSignal) => Promise<{ kvs: KeyValue[], more: boolean, total: number, revision: number }>} */
 export async function range(request, signal) {
-  const { kvs = [], more = false, count = 0, header } = await post("/v3/kv/range", request, { signal });
+  const { kvs = [], more = false, count = 0, header } = await query("/v3/kv/range", request, { signal });
   return { kvs, more, total: Number(count), revision: Number(header.revision) };
 }
 
@@ -36,35 +38,27 @@ export async function read(key, known, signal) {
 }
 
 /**
- * Runs a transaction. Fails with `conflict` unless all comparisons hold.
- * @type {(compare: object[], success: object[]) => Promise<{ revision: number, deleted: number }>}
+ * Writes a key if it is still at `revision`, which is 0 for a missing key, and returns the new revision.
+ * A user who may not read the key cannot compare it, and passes null.
+ * @type {(key: Bytes, value: Bytes, revision: number | null, expiry: Expiry) => Promise<number>}
  */
-export async function transact(compare, success) {
-  const { succeeded, header, responses } = await post("/v3/kv/txn", { compare, success });
-  if (!succeeded) throw new Refusal("conflict", "the key was modified by another client", 412);
-  return { revision: Number(header.revision), deleted: Number(responses[0].response_delete_range?.deleted ?? 0) };
+export async function save(key, value, revision, { keeps, lease, ttl }) {
+  const json = { key_base64: toBase64(key), value_base64: toBase64(value), lease, ttl };
+  /** @type {Record<string, string>} */
+  const headers = revision === null ? {} : revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
+  return (await write("Saving", keeps ? "/update?keep_ttl=true" : "/write", { json, headers })).revision;
 }
 
-/** Compares a key's revision, which is 0 if it does not exist. @type {(key: Bytes, revision: number) => object} */
-export const isAt = (key, revision) => ({ key: toBase64(key), target: "MOD", result: "EQUAL", mod_revision: revision });
-
-/**
- * Writes a key if it is still at `revision`, and returns the new revision.
- * @type {(key: Bytes, value: Bytes, revision: number, expiry: Expiry) => Promise<number>}
- */
-export async function write(key, value, revision, expiry) {
-  if (!expiry.ttl) return (await transact([isAt(key, revision)], [{ request_put: { key: toBase64(key), value: toBase64(value), ...expiry } }])).revision;
-  const headers = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
-  return (await post("/write", { key_base64: toBase64(key), value_base64: toBase64(value), ttl: expiry.ttl }, { headers })).revision;
+/** Deletes a key if it is still at `revision`. Unlike an address, a transaction holds a key of any length. @type {(key: Bytes, revision: number) => Promise<void>} */
+export async function remove(key, revision) {
+  const compare = [{ key: toBase64(key), target: "MOD", result: "EQUAL", mod_revision: revision }];
+  const { succeeded } = await write("Deleting", "/v3/kv/txn", {
+    json: { compare, success: [{ request_delete_range: { key: toBase64(key) } }] },
+  });
+  if (!succeeded)
+    throw new Refusal("conflict", `the key is no longer at revision ${revision}. Check its new state.`, 412, "refused");
 }
-
-/** Deletes a key if it is still at `revision`. @type {(key: Bytes, revision: number) => Promise<unknown>} */
-export const remove = (key, revision) => transact([isAt(key, revision)], [{ request_delete_range: { key: toBase64(key) } }]);
 
 /** @type {(prefix: Bytes, after: Bytes | undefined, limit: number, signal?: AbortSignal) => Promise<{ names: { count: number, is_prefix: boolean }[], more: boolean }>} */
 export const children = (prefix, after, limit, signal) =>
   get(`/keys?prefix=${inPath(prefix)}&limit=${limit}${after ? `&after=${inPath(after)}` : ""}`, { signal });
-
-/** Streams the entries under a prefix, one per line. @type {(prefix: Bytes, revision: number, signal: AbortSignal) => Promise<Response>} */
-export const list = (prefix, revision, signal) =>
-  ask(`/read?prefix=${inPath(prefix)}&rev=${revision}`, { signal, headers: { Accept: "application/x-ndjson" } });

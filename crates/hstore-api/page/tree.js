@@ -2,15 +2,17 @@
 //
 // Only open branches are read. Rows are updated in place, which keeps the focus and scroll position.
 
-import { notice } from "./dialog.js";
+import { messageOf } from "./api.js";
 import { $, each, h, put, say } from "./dom.js";
+import { caller } from "./login.js";
+import { notice } from "./notice.js";
 import { poller } from "./poll.js";
 import { decode, showRange } from "./ranges.js";
 import { advance, newSearch, REQUEST_KEYS } from "./search.js";
-import { prefixOf, readableSpans, toRange } from "./spans.js";
+import { prefixOf, toRange } from "./spans.js";
 import { bytesField, children, range } from "./store.js";
 import { count, keyCount, show, textOf, toBase64 } from "./text.js";
-import { button, messageOf } from "./view.js";
+import { button } from "./view.js";
 
 /**
  * A row is a key, or a branch if it has `load`. Its `id` is base64.
@@ -24,17 +26,11 @@ const REQUEST_ROWS_MAX = 1000;
 const LABEL_BYTES_MAX = 200;
 const REVEALED_DEPTH_MAX = 16;
 
-/** A change of permissions does not advance the revision, so they are read this often. */
-const PERMISSIONS_AGE_MS_MAX = 10000;
-
 /** The open branches, with the number of rows that each shows. The root's ID is empty. */
 const expanded = new Map([["", PAGE_ROWS]]);
 /** The latest read of each list. @type {WeakMap<Element, unknown>} */
 const reads = new WeakMap();
 
-/** @type {import("./spans.js").Span[]} */
-let spans = [];
-let spansReadAt = -Infinity;
 /** The revision and permissions that the list reflects. */
 let drawn = "";
 let query = { text: "", steps: 1 };
@@ -47,31 +43,29 @@ let choose = () => {};
 export let currentPrefix = "";
 
 const polling = poller($("tree-warning"), update);
-export const refreshTree = polling.refresh;
+/** Returns the branch that was used last, or else the first prefix that the user may read. */
+export const suggestedPrefix = () => currentPrefix || (textOf(caller.readable.map(prefixOf).find(Boolean)) ?? "");
+
+const refreshTree = polling.refresh;
 export const openTree = polling.restart;
 
 /** @param {AbortSignal} signal */
 async function update(signal) {
-  if (performance.now() - spansReadAt > PERMISSIONS_AGE_MS_MAX) [spans, spansReadAt] = [await readableSpans(signal), performance.now()];
-  try {
-    const revision = spans.length && (await range({ key: btoa(spans[0].start), count_only: true }, signal)).revision;
-    const state = JSON.stringify([revision, spans]);
-    if (query.text) return await updateSearch(state, signal);
-    if (state === drawn) return;
-    await fill($("tree"), "", loadRoots, signal);
-    drawn = state;
-    setStatus($("tree").firstChild ? "" : spans.length ? "No keys found." : "Your roles do not permit reading any keys.");
-  } catch (error) {
-    spansReadAt = -Infinity;
-    throw error;
-  }
+  const spans = caller.readable;
+  const revision = spans.length && (await range({ key: btoa(spans[0].start), count_only: true }, signal)).revision;
+  const state = JSON.stringify([revision, spans]);
+  if (query.text) return updateSearch(state, signal);
+  if (state === drawn) return;
+  await fill($("tree"), "", loadRoots, signal);
+  drawn = state;
+  setStatus($("tree").firstChild ? "" : spans.length ? "No keys found." : "Your roles do not permit reading any keys.");
 }
 
 /** @type {(state: string, signal: AbortSignal) => Promise<void>} */
 async function updateSearch(state, signal) {
   // A long scan is repeated only on request.
   if (state !== drawn && (results.at(-1)?.scanned ?? 0) <= REQUEST_KEYS) [results, drawn] = [[], state];
-  while (results.length < query.steps) results.push(await advance(results.at(-1) ?? newSearch(query.text, spans), signal));
+  while (results.length < query.steps) results.push(await advance(results.at(-1) ?? newSearch(query.text, caller.readable), signal));
   const { matches, scanned, rest } = results[results.length - 1];
   drawRows($("tree"), matches.map(keyRow));
   const further = () => {
@@ -94,7 +88,7 @@ const keyRow = (id) => ({ id, label: () => show(decode(id), LABEL_BYTES_MAX) });
 
 /** Loads the top level, which for a restricted user has a row per readable span. @type {Loader} */
 async function loadRoots(limit, signal) {
-  const rows = [];
+  const [rows, spans] = [[], caller.readable];
   for (const span of spans.slice(0, limit)) {
     const [prefix, keys] = [prefixOf(span), toRange(span)];
     if (prefix?.length === 0) return prefixLoader(prefix)(limit, signal);
@@ -193,10 +187,8 @@ function find(text) {
   refreshTree();
 }
 
-/** Removes the rows too, because the next user may not be allowed to see them. */
 export function closeTree() {
   polling.stop();
-  spansReadAt = -Infinity;
   find(query.text);
 }
 

@@ -1,22 +1,11 @@
-// The frame of the views that load on demand: refreshing, errors, focus and forms.
+// The frame of the views that load on demand, and the parts that views share.
 
-import { get } from "./api.js";
-import { answered, confirmed, notice } from "./dialog.js";
+import { messageOf } from "./api.js";
+import { confirmed } from "./dialog.js";
 import { $, h, put, say } from "./dom.js";
+import { ONCE, poller } from "./poll.js";
 import { clock, plain } from "./text.js";
-
-/**
- * @typedef {{ user: string | null, auth_enabled: boolean, may_administer: boolean, may_back_up: boolean }} Caller
- * @typedef {{ caller: Caller, signal: AbortSignal }} Context
- * @typedef {{ name: string, label: string, type?: string, value?: string, required?: boolean, options?: string[][] }} Field
- * @typedef {{ title: string, text: string, submit: string, fields: Field[] }} Form
- */
-
-/** Reloads the open view. */
-export let refresh = async () => {};
-
-/** @param {unknown} error */
-export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+import { report } from "./write.js";
 
 /** @param {unknown} error */
 export const failure = (error) => h("p", { class: "bad", role: "alert" }, plain(messageOf(error)));
@@ -24,95 +13,82 @@ export const failure = (error) => h("p", { class: "bad", role: "alert" }, plain(
 /** @param {...unknown} content */
 export const hint = (...content) => h("p", { class: "quiet" }, content);
 
-/** @type {(label: string, onclick: () => unknown) => HTMLButtonElement} */
-export const button = (label, onclick) => h("button", { type: "button", onclick }, label);
+/** @type {(label: string, onclick: () => unknown, attributes?: object) => HTMLButtonElement} */
+export const button = (label, onclick, attributes) => h("button", { type: "button", onclick, ...attributes }, label);
 
 /** @type {(title: string, actions: unknown, ...content: unknown[]) => HTMLElement} */
 export const card = (title, actions, ...content) =>
   h("div", { class: "card" }, h("div", { class: "row wrap" }, h("h3", { class: "push" }, title), actions), content);
 
-/** @param {Element} element */
-const labelOf = (element) => element.getAttribute("aria-label") ?? element.textContent;
+/** Replaces the content of an element. The focus stays on the control with the same label. @type {(parent: HTMLElement, content: unknown, fallback?: HTMLElement) => void} */
+export function redraw(parent, content, fallback = parent) {
+  const controls = () => /** @type {HTMLElement[]} */ ([...parent.querySelectorAll("a, button, input, pre")]);
+  const labelOf = (/** @type {Element} */ control) => control.ariaLabel ?? control.textContent;
+  const focused = controls().find((control) => control === document.activeElement);
+  put(parent, content);
+  if (focused)
+    (controls().find((control) => labelOf(control) === labelOf(focused)) ?? fallback).focus({ preventScroll: true });
+}
 
 /**
- * Returns a view that shows the result of `render` in the section `view-NAME`. It never polls.
+ * Returns a view that shows the result of `render` in the section `view-NAME`. It loads again after a
+ * failure, a write, and a change of the connection or the cluster's health.
  * @param {string} name
  * @param {string} title
- * @param {(context: Context) => Promise<unknown[]>} render
+ * @param {(signal: AbortSignal) => Promise<unknown[]>} render
  */
 export function view(name, title, render) {
-  /** @type {AbortController | null} */
-  let loading = null;
   const status = h("span", { class: "quiet", role: "status" });
-  /** @type {HTMLElement} */
+  const warning = h("p", { class: "warn", role: "status" });
   const body = h("div", { class: "stack", tabindex: -1 });
-
-  async function load() {
-    loading?.abort();
-    const { signal } = (loading = new AbortController());
-    body.setAttribute("aria-busy", "true");
-    say(status, "Loading…");
-    const content = await get("/cluster/whoami", { signal }).then((caller) => render({ caller, signal })).catch(failure);
-    if (signal.aborted) return;
-    const focused = body.contains(document.activeElement) && document.activeElement;
-    put(body, content);
-    if (focused) ([...body.querySelectorAll("button")].find((other) => labelOf(other) === labelOf(focused)) ?? body).focus();
-    body.removeAttribute("aria-busy");
+  const polling = poller(warning, async (signal) => {
+    body.ariaBusy = "true";
+    const content = await render(signal).finally(() => signal.aborted || (body.ariaBusy = null));
+    signal.throwIfAborted();
+    redraw(body, content);
     say(status, `as of ${clock(Date.now())}`);
-  }
-
-  $("main")?.append(h("section", { id: `view-${name}`, class: "managed", "aria-label": title, hidden: true },
-    h("div", { class: "row wrap" }, h("h2", { class: "push" }, title), status, button("Refresh", load)), body));
+    return ONCE;
+  });
+  const heading = h(
+    "div",
+    { class: "row wrap" },
+    h("h2", { class: "push" }, title),
+    status,
+    button("Refresh", polling.restart),
+  );
+  $("main").append(
+    h("section", { id: `view-${name}`, class: "managed", "aria-label": title, hidden: true }, heading, warning, body),
+  );
   return {
     open() {
-      refresh = load;
-      load();
+      say(status, "not loaded yet");
+      polling.restart();
     },
     close() {
-      loading?.abort();
-      refresh = async () => {};
-      // The next user may not be allowed to see this.
+      polling.stop();
       put(body);
     },
+    refresh: polling.refresh,
   };
 }
 
 /**
- * Shows a form until `run` accepts its values or the user cancels. `run` returns the notice of a change.
- * @param {Form} form
- * @param {(values: Record<string, string> & { file?: File }) => Promise<string | void>} run
- */
-export async function prompt({ title, text, submit, fields }, run) {
-  let error = "";
-  for (;;) {
-    const values = await answered({ title, text, fields, error, buttons: [["yes", submit]] });
-    if (!values) return;
-    try {
-      const done = await run(values);
-      if (!done) return;
-      notice(done);
-      return await refresh();
-    } catch (refused) {
-      error = messageOf(refused);
-      fields = fields.map((field) => (field.type ? field : { ...field, value: values[field.name] }));
-    }
-  }
-}
-
-/**
  * Returns a menu item that calls `run` after a confirmation.
- * @param {string} label
- * @param {string} subject
- * @param {string} text
- * @param {() => Promise<unknown>} run
+ * @type {(label: string, subject: string, text: string, run: () => Promise<unknown>, denied?: string) => import("./menu.js").Item}
  */
-export const destructive = (label, subject, text, run) => ({
+export const destructive = (label, subject, text, run, denied) => ({
   label,
   danger: true,
+  denied,
   async run() {
     const title = `${label} ${subject}`;
-    if (!(await confirmed({ title: `${title}?`, text, yes: label, danger: true, typed: null }))) return;
-    await run().then(() => notice(`${title}: done`), (error) => notice(`${title}: ${messageOf(error)}`, true));
-    await refresh();
+    if (await confirmed({ title: `${title}?`, text, submit: label, danger: true }))
+      await report(run(), `${title}: done`, `${title}: not done`);
   },
 });
+
+/** Guards the change of something that has no version, by reading it again. @type {(subject: string, seen: unknown, current: unknown) => void} */
+export function requireUnchanged(subject, seen, current) {
+  if (JSON.stringify(seen) === JSON.stringify(current)) return;
+  throw new Error(`${subject} was changed since this view was loaded. Refresh it, and check the change.`);
+}

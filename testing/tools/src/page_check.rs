@@ -1,7 +1,7 @@
 //! `cargo xtask page-check`: tests the dashboard in a browser.
 //!
 //! The script in `clients/page` reads addresses from `NODES`, `TLS_NODE` and `DEMO`, drives
-//! Chromium, and prints `page: N passed, N failed` as its last line. It kills and starts nodes
+//! Chromium and Firefox, and prints `page: N passed, N failed` as its last line. It kills and starts nodes
 //! through the dashboard, so the nodes run detached.
 //!
 //! Invariants:
@@ -27,6 +27,9 @@ const SECONDS_MAX: u32 = 900;
 
 /// Path of Chromium on Debian.
 const BROWSER: &str = "/usr/bin/chromium";
+
+/// Path of Firefox on Debian.
+const FIREFOX: &str = "/usr/bin/firefox-esr";
 
 /// Options of `page-check`.
 #[derive(Debug, clap::Args)]
@@ -56,10 +59,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .env("NODES", cluster.addresses.join(","))
         .env("TLS_NODE", &tls_cluster.addresses[0])
         .env("TLS_PASSWORD", tls_cluster.create_admin()?)
+        .env("TLS_CREDENTIALS", tls_cluster.credentials())
         .env("DEMO", demo_address)
         .env("OUT", &dir)
         .env("MODULES", dir.join("node_modules"))
-        .env("BROWSER", BROWSER);
+        .env("BROWSER", BROWSER)
+        .env("FIREFOX", FIREFOX);
     if let Some(only) = &options.only {
         check.env("ONLY", only);
     }
@@ -74,8 +79,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Installs the browser driver and returns its directory, which also receives the screenshots.
 fn install_driver() -> Result<PathBuf> {
-    if !Path::new(BROWSER).exists() {
-        bail!("{BROWSER} not found (package chromium)");
+    for (program, package) in [(BROWSER, "chromium"), (FIREFOX, "firefox-esr")] {
+        if !Path::new(program).exists() {
+            bail!("{program} not found (package {package})");
+        }
     }
     let dir = shell::target()?.join("page-check");
     npm_install(
@@ -143,9 +150,13 @@ impl DetachedCluster {
         Ok(address.to_owned())
     }
 
+    fn credentials(&self) -> PathBuf {
+        self.dir.path().join("credentials")
+    }
+
     /// Creates the user `admin` with the root role and returns its password.
     fn create_admin(&self) -> Result<String> {
-        let dir = self.dir.path().join("credentials");
+        let dir = self.credentials();
         let mut command = self.command();
         command.args(["credentials", "admin", "--role", "root", "--dir"]);
         shell::read(command.arg(&dir))?;

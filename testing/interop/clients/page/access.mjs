@@ -8,7 +8,7 @@ export async function checkAccess(helpers) {
   const { browser, check, open, same, waitHealth } = helpers;
 
   await check("keyboard: http is redirected, a cancelled sign-in reopens, and Enter signs in", async () => {
-    const page = await open(browser, "about:blank", { expected: ["status of 401", "/v3/auth/authenticate"] });
+    const page = await open(browser, "about:blank", { expected: ["status of 401", "/login"] });
     page.removeAllListeners("request");
     await page.goto(`http://${TLS_NODE}/#users`);
     same("the address", page.url(), `https://${TLS_NODE}/#users`);
@@ -17,7 +17,7 @@ export async function checkAccess(helpers) {
     await waitHealth(page, "not signed in");
     await page.keyboard.press("Enter");
     await submit(page, "admin", "wrong");
-    await shows(page, "#dialog .bad", "authentication failed");
+    await shows(page, "dialog:last-of-type .bad", "Check the user name and password");
     await submit(page, "admin", TLS_PASSWORD);
     await shows(page, "#view-users tr", "admin");
     await activate(page, "Skip to content", "link");
@@ -31,13 +31,15 @@ export async function checkAccess(helpers) {
     await submit(admin, "app");
     await choose(admin, "the role app", "Grant a permission");
     await submit(admin, "app/*");
-    await shows(admin, "#dialog .bad", "no wildcards");
+    await shows(admin, "dialog:last-of-type .bad", "no wildcards");
     await submit(admin, "app/", "", "r");
     await shows(admin, "#view-users td", "read and write: prefix app/");
     same("the focus", await admin.locator(":focus").getAttribute("aria-label"), "Actions for the role app");
     await activate(admin, "Add a user");
+    await submit(admin, "bob ", "one", "one");
+    await shows(admin, "dialog .bad", "ends with a space");
     await submit(admin, MARKUP, "one", "two");
-    await shows(admin, "#dialog .bad", "The passwords differ");
+    await shows(admin, "dialog:last-of-type .bad", "The passwords differ");
     await submit(admin, MARKUP, "one", "one");
     await choose(admin, `the user ${MARKUP}`, "Change the password");
     await submit(admin, "two", "two");
@@ -46,11 +48,18 @@ export async function checkAccess(helpers) {
     await submit(admin, "app");
     await shows(admin, "#view-users tr", `${MARKUP}app`);
     await capture(helpers, admin, "users");
+    await choose(admin, "the user admin", "Revoke a role");
+    await submit(admin, "root");
+    await shows(admin, "dialog", "Revoke your own root role?");
+    for (const open of [1, 0]) {
+      await activate(admin, "Cancel");
+      await admin.locator("dialog").nth(open).waitFor({ state: "detached" });
+    }
     await call(admin, "/v3/lease/grant", { ID: "171", TTL: 900 });
     for (const key of ["secret", "app/job/ab"]) await call(admin, "/v3/kv/put", { key: base64(key), lease: "171" });
 
     // Any other denied request fails the check.
-    const user = await open(browser, `https://${TLS_NODE}/#users`, { expected: ["status of 401", "/v3/lease/", "/logs"] });
+    const user = await open(browser, `https://${TLS_NODE}/#users`, { expected: ["status of 401", "/v3/lease/"] });
     await submit(user, MARKUP, "two");
     await shows(user, "#view-users td", "read and write: prefix app/");
     same("the users", await user.locator('td[data-column="User"]').allTextContents(), [MARKUP]);
@@ -64,11 +73,11 @@ export async function checkAccess(helpers) {
     }
     await activate(user, "Find a lease");
     await submit(user, "ab");
-    await shows(user, "#dialog", "no permission to read them");
+    await shows(user, "dialog:last-of-type", "no permission to read them");
     await user.keyboard.press("Escape");
     await activate(user, "Find a lock");
     await submit(user, "app/job");
-    await shows(user, "#dialog tr", "app/job/abholds");
+    await shows(user, "dialog:last-of-type tr", "app/job/abholds");
 
     for (const [subject, item, values, result] of [
       ["the role app", "Revoke a permission", [], "Revoked the permission"], [`the user ${MARKUP}`, "Revoke a role", ["app"], "Revoked app"],
@@ -86,17 +95,18 @@ export async function checkAccess(helpers) {
 /** Leaves the TLS cluster without a quorum. */
 export async function checkSignInWithoutQuorum(helpers) {
   const { browser, open, waitHealth } = helpers;
-  const page = await open(browser, `https://${TLS_NODE}/`, { expected: ["status of 401", "/v3/auth/authenticate"] });
+  const page = await open(browser, `https://${TLS_NODE}/`, { expected: ["status of 401", "/login"] });
   await submit(page, "admin", TLS_PASSWORD);
   await choose(page, "n2", "Stop");
   await submit(page);
   await waitHealth(page, "tolerates no failure");
   await choose(page, "n3", "Stop");
-  await shows(page, "#dialog", "the cluster has no quorum");
+  await shows(page, "dialog:last-of-type", "the cluster has no quorum");
   await capture(helpers, page, "stop-quorum");
   await submit(page);
   await waitHealth(page, "no quorum");
   await page.locator("#sign-out").click();
+  await shows(page, "dialog", "signed out on this node only");
   await submit(page, "admin", TLS_PASSWORD);
-  await shows(page, "#dialog .bad", "which it needs to check a password");
+  await shows(page, "dialog:last-of-type .bad", "which it needs to check a password");
 }

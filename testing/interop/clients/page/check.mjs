@@ -1,20 +1,23 @@
 // The dashboard in a real browser: what a person does at it, and what must never happen there.
 //
 // In: NODES (host:port, one each), DEMO (host:port of the page of a demo), OUT (where pictures go), MODULES (where playwright-core is),
-// TLS_NODE (host:port of a cluster with TLS), TLS_PASSWORD (of its user admin), BROWSER; ONLY runs what has this in its
+// TLS_NODE (host:port of a cluster with TLS), TLS_PASSWORD and TLS_CREDENTIALS (of its user admin), BROWSER, FIREFOX; ONLY runs what has this in its
 // name. Ends with a line `page: N passed, N failed`. What takes long for good reasons is waited for
 // with a deadline; no time is judged but those that the page promises.
 
 import path from "node:path";
 import { createRequire } from "node:module";
 import { checkAccess, checkSignInWithoutQuorum } from "./access.mjs";
+import { checkFirefox } from "./firefox.mjs";
 import { checkIncident } from "./incident.mjs";
 import { checkKeys, checkLargeSearch } from "./keys.mjs";
 import { checkLoad } from "./load.mjs";
+import { checkLogins } from "./logins.mjs";
+import { checkOutage } from "./outage.mjs";
 import { checkSnapshot, checkViews } from "./views.mjs";
 
 const { NODES, DEMO, TLS_NODE, TLS_PASSWORD, OUT, MODULES, BROWSER, ONLY } = process.env;
-const { chromium } = createRequire(path.join(MODULES, "x.js"))("playwright-core");
+const { chromium, firefox } = createRequire(path.join(MODULES, "x.js"))("playwright-core");
 const nodes = NODES.split(",").map((address) => `http://${address}`);
 
 const LONG = 30000;
@@ -68,8 +71,8 @@ const inPath = (key) => [...Buffer.from(key)].map((byte) => `%${byte.toString(16
 const putKey = (key, value) => ask(`${nodes[0]}/write/${inPath(key)}`, { method: "PUT", body: value });
 
 /** A page at a node, whose complaints are ours. `expected` are those that belong to the case. */
-async function open(browser, url, { scheme = "light", expected = [], viewport = LAPTOP } = {}) {
-  const context = await browser.newContext({ viewport, colorScheme: scheme, acceptDownloads: true, ignoreHTTPSErrors: true });
+async function open(browser, url, { scheme = "light", expected = [], viewport = LAPTOP, clientCertificates } = {}) {
+  const context = await browser.newContext({ viewport, colorScheme: scheme, acceptDownloads: true, ignoreHTTPSErrors: true, clientCertificates });
   const page = await context.newPage();
   page.setDefaultTimeout(LONG);
   page.on("console", (message) => {
@@ -133,7 +136,7 @@ async function press(page, label, name, typed) {
     return item.isVisible();
   });
   await item.click();
-  const dialog = page.locator("#dialog");
+  const dialog = page.locator("dialog:last-of-type");
   if (typed) await dialog.locator("input").fill(typed);
   await dialog.getByRole("button", { name: label, exact: true }).click();
 }
@@ -202,7 +205,7 @@ await check("a key is made, looked at, edited and found in its history", async (
   await until(page, () => [...document.querySelectorAll("#past .diff .new")].some((line) => line.textContent.includes("second line")) && document.querySelector("#past .diff .old"));
   await page.locator("#past summary").nth(1).click();
   await page.getByRole("button", { name: "Restore this value" }).click();
-  await page.locator("#dialog").getByRole("button", { name: "Restore" }).click();
+  await page.locator("dialog:last-of-type").getByRole("button", { name: "Restore" }).click();
   await until(page, () => document.querySelector("#key-card pre")?.textContent === '{\n  "n": 1\n}');
 });
 
@@ -259,7 +262,7 @@ await check("each node has one menu, which works with the keyboard", async () =>
   await onFirstScreen(page, "#menu");
   await page.screenshot({ path: `${OUT}/menu.png` });
   await page.keyboard.press("Enter");
-  await until(page, (address) => document.querySelector("#dialog[open] .details")?.textContent.includes(address), new URL(nodes[2]).host);
+  await until(page, (address) => document.querySelector("dialog:last-of-type .details")?.textContent.includes(address), new URL(nodes[2]).host);
   await page.keyboard.press("Escape");
   same("the focus after the dialog", await focused(), "Actions for n3");
   await menuOf(page, "n1").click();
@@ -311,16 +314,16 @@ await check("a change of somebody else is seen as it happens", async () => {
 await check("two pages that edit one key: the second hears of the conflict, and chooses", async () => {
   await putKey("page/both", "0");
   const hash = hashOf("page/both");
-  const [one, two] = [await open(browser, `${nodes[0]}/${hash}`), await open(browser, `${nodes[1]}/${hash}`)];
+  const [one, two] = [await open(browser, `${nodes[0]}/${hash}`), await open(browser, `${nodes[1]}/${hash}`, { expected: ["status of 412"] })];
   for (const page of [one, two]) {
     await page.getByRole("button", { name: "Edit" }).click();
     await page.getByLabel("New value").fill(page === one ? "of one" : "of two");
   }
   await one.getByRole("button", { name: "Save" }).click();
   await until(one, () => document.getElementById("notice").textContent.startsWith("Saved"));
-  await until(two, () => document.querySelector(".conflict:not([hidden])")?.textContent.includes("just now"));
+  await until(two, () => document.querySelector(".conflict:not([hidden])")?.textContent.includes("while you were editing"));
   await two.getByRole("button", { name: "Save" }).click();
-  await until(two, () => document.querySelector(".conflict:not([hidden])")?.textContent.includes("Conflict") && document.querySelector(".conflict pre")?.textContent === "of one");
+  await until(two, () => document.querySelector(".conflict:not([hidden])")?.textContent.includes("Conflict") && document.querySelector(".conflict .old .bytes")?.textContent === "of one");
   await two.screenshot({ path: `${OUT}/conflict.png` });
   same("the value", (await ask(`${nodes[0]}/read/page/both`, { headers: { accept: "application/octet-stream" } })).toString(), "of one");
   await two.getByRole("button", { name: "Overwrite" }).click();
@@ -363,9 +366,10 @@ await check("hostile keys and values are text, and show what they are", async ()
   same("the bytes", (await ask(`${nodes[0]}/read/${inPath(hostile[2][0])}`, { headers: { accept: "application/octet-stream" } })).equals(hostile[2][1]), true);
 });
 
-const helpers = { browser, nodes, check, open, ask, json, inPath, eventually, same, truth, fits, onFirstScreen, waitHealth, LAPTOP, PHONE, OUT };
+const helpers = { browser, firefox, nodes, check, open, ask, json, inPath, eventually, same, truth, fits, onFirstScreen, waitHealth, LAPTOP, PHONE, OUT };
 await check("the load view names sources as text", () => checkLoad(helpers));
-for (const checks of [checkViews, checkAccess, checkKeys, checkIncident]) await checks(helpers);
+for (const checks of [checkViews, checkAccess, checkKeys, checkIncident, checkLogins, checkOutage]) await checks(helpers);
+await check("firefox: a user signs in, saves, renames, undoes and signs out", () => checkFirefox(helpers));
 
 await check("a hundred thousand keys are a tree that opens at once", async () => {
   const base64 = (text) => Buffer.from(text).toString("base64");
@@ -401,7 +405,12 @@ await check("fifty nodes are a picture and a table", async () => {
   const told = { ...state, members, leader: 7 };
   const page = await open(browser, "about:blank");
   page.removeAllListeners("request");
-  await page.route("**/cluster/events", (route) => route.fulfill({ headers: { "content-type": "text/event-stream" }, body: `event: state\ndata: ${JSON.stringify(told)}\n\n` }));
+  // A routed response would end at once, and the page would then be disconnected.
+  await page.addInitScript((first) => {
+    const real = fetch;
+    const start = (stream) => [stream.enqueue(first), setInterval(() => stream.enqueue("event: heartbeat\ndata: {}\n\n"), 500)];
+    window.fetch = async (url, options) => (url.endsWith("/events") ? new Response(new ReadableStream({ start }).pipeThrough(new TextEncoderStream())) : real(url, options));
+  }, `event: state\ndata: ${JSON.stringify(told)}\n\nevent: caller\ndata: ${await ask(`${nodes[0]}/cluster/whoami`)}\n\n`);
   const row = { ago_ms: 9000, requests_per_second: 2, reads_per_second: 0, writes_per_second: 2, requests_p50_us: 5, requests_p99_us: 6, log_sync_p50_us: 7, log_sync_p99_us: 8, lag: 0 };
   await page.route("**/cluster/nodes/*/past", (route) => {
     const node = Number(route.request().url().split("/").at(-2));
@@ -472,21 +481,21 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await call("role/add", { name: "root" });
   await call("user/grant", { user: "root", role: "root" });
   await call("enable", {});
-  const page = await open(browser, `${nodes[0]}/`, { expected: ["/cluster/events", "/v3/auth/authenticate", "status of 40", "/page/"] });
+  const page = await open(browser, `${nodes[0]}/`, { expected: ["/cluster/events", "status of 40", "/page/"] });
   await page.getByLabel("User", { exact: true }).fill("root");
   await page.getByLabel("Password").fill("wrong");
-  await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
-  await until(page, () => document.querySelector("#dialog p.bad"));
+  await page.locator("dialog:last-of-type").getByRole("button", { name: "Sign in" }).click();
+  await until(page, () => document.querySelector("dialog:last-of-type p.bad"));
   await page.getByLabel("User", { exact: true }).fill("root");
   await page.getByLabel("Password").fill("pass word");
-  await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
+  await page.locator("dialog:last-of-type").getByRole("button", { name: "Sign in" }).click();
   await waitHealth(page, "healthy");
   await page.getByRole("link", { name: "Keys" }).click();
   await until(page, () => document.getElementById("tree").textContent.includes("many/"));
   await page.goto(`${nodes[0]}/#logs`);
   await page.locator("#log-node").selectOption({ label: "all nodes" });
   await until(page, () => new Set([...document.querySelectorAll("#log .who")].map((who) => who.textContent)).size === 3);
-  const token = await page.evaluate(() => sessionStorage.getItem("hstore-token"));
+  const { token } = await call("authenticate", { name: "root", password: "pass word" });
   await page.goto(`${nodes[0]}/${hashOf("page/guarded")}`);
   await page.getByRole("button", { name: "Create key" }).click();
   await page.getByLabel("New value").fill("of root");
@@ -495,7 +504,7 @@ await check("who is asked for a name signs in, and signs out", async () => {
   const guarded = async () => (await ask(`${nodes[1]}/read/page/guarded`, { headers: { accept: "application/octet-stream", authorization: token } })).toString();
   same("the value", await guarded(), "of root");
 
-  // Somebody who may read and not write hears so, and nothing of what was tried happens.
+  // Somebody who may read and not write sees that beforehand.
   const asRoot = (what, body) => json(`${nodes[0]}/v3/auth/${what}`, { method: "POST", body: JSON.stringify(body), headers: { authorization: token } });
   const base64 = (text) => Buffer.from(text).toString("base64");
   await asRoot("user/add", { name: "reader", password: "book" });
@@ -505,25 +514,16 @@ await check("who is asked for a name signs in, and signs out", async () => {
   await page.getByRole("button", { name: "Sign out" }).click();
   await page.getByLabel("User", { exact: true }).fill("reader");
   await page.getByLabel("Password").fill("book");
-  await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
+  await page.locator("dialog:last-of-type").getByRole("button", { name: "Sign in" }).click();
   await waitHealth(page, "healthy");
   await page.goto(`${nodes[0]}/${hashOf("page/guarded")}`);
   await until(page, () => document.querySelector("#key-card pre")?.textContent === "of root");
-  await page.getByRole("button", { name: "Edit" }).click();
-  await page.getByLabel("New value").fill("of the reader");
-  await page.getByRole("button", { name: "Save" }).click();
-  await until(page, () => document.getElementById("notice").textContent.startsWith("Not saved: "));
-  await page.screenshot({ path: `${OUT}/reader.png` });
-  await page.getByRole("button", { name: "Cancel" }).click();
+  truth("a reader may edit", await page.getByRole("button", { name: "Edit" }).isDisabled());
   await page.goto(`${nodes[0]}/#load`);
   await page.getByText("This view requires the root role.").waitFor();
-  await page.goto(`${nodes[0]}/#cluster`);
-  const { members } = await json(`${nodes[0]}/cluster/status`, { headers: { authorization: token } });
-  await press(page, "Restart", members[2].name);
-  await until(page, (name) => document.getElementById("notice").textContent.startsWith(`Restart ${name}: `) && document.getElementById("notice").className === "bad", members[2].name);
   same("the value", await guarded(), "of root");
   await page.getByRole("button", { name: "Sign out" }).click();
-  await until(page, () => document.getElementById("dialog").open);
+  await until(page, () => document.querySelector("dialog"));
   await ask(`${nodes[0]}/v3/auth/disable`, { method: "POST", body: "{}", headers: { authorization: token } });
 });
 
@@ -533,15 +533,14 @@ await check("a setting is changed at one page and seen at another", async () => 
   for (const page of [one, two]) await until(page, () => document.getElementById("settings").textContent.includes("cache-bytes"));
   await one.getByRole("button", { name: "Change cache-bytes" }).click();
   await one.getByLabel("New value").fill("nonsense");
-  await one.locator("#dialog").getByRole("button", { name: "Set", exact: true }).click();
-  await until(one, () => document.getElementById("notice").textContent.startsWith("Not changed"));
-  await one.getByRole("button", { name: "Change cache-bytes" }).click();
+  await one.locator("dialog:last-of-type").getByRole("button", { name: "Set", exact: true }).click();
+  await one.locator("dialog .bad", { hasText: "nonsense" }).waitFor();
   await one.getByLabel("New value").fill("32MiB");
-  await one.locator("#dialog").getByRole("button", { name: "Set", exact: true }).click();
+  await one.locator("dialog:last-of-type").getByRole("button", { name: "Set", exact: true }).click();
   for (const page of [one, two]) await until(page, () => [...document.querySelectorAll("#settings tr")].some((row) => row.textContent.startsWith("cache-bytes32MiB")));
   await one.screenshot({ path: `${OUT}/settings.png` });
   await one.getByRole("button", { name: "Change cache-bytes" }).click();
-  await one.locator("#dialog").getByRole("button", { name: "Unset" }).click();
+  await one.locator("dialog:last-of-type").getByRole("button", { name: "Unset" }).click();
   await until(two, () => [...document.querySelectorAll("#settings tr")].some((row) => row.textContent.startsWith("cache-bytes–")));
   await close(one);
   await close(two);
@@ -589,7 +588,7 @@ await check("a leader that is killed is drawn as down, and another is elected", 
   await until(page, (name) => { const now = document.querySelector("#facts dd").textContent; return now !== name && now !== "none"; }, leader.name);
   await until(page, (term) => document.getElementById("happenings").textContent.includes(`elected leader in term ${term}`), state.term + 1);
   await page.screenshot({ path: `${OUT}/elected.png` });
-  await waitRow(page, leader.name, "stopped");
+  await waitRow(page, leader.name, "not running");
   const seen = async () => Number(/seen (\d+) s ago/.exec(await row(page, leader.name).textContent())[1]);
   const first = await seen();
   await eventually("the time since the last contact grows", async () => (await seen()) >= first + 2);
@@ -610,7 +609,7 @@ await check("without a majority the page says so, and brings the others back", a
   await until(page, () => document.querySelectorAll("#log li").length > 0);
   await page.getByRole("link", { name: "Cluster" }).click();
   for (const other of others) {
-    await waitRow(page, other.name, "stopped");
+    await waitRow(page, other.name, "not running");
     await press(page, "Start", other.name);
   }
   await waitHealth(page, "healthy; tolerates 1 more failure");
@@ -649,10 +648,10 @@ await check("over HTTPS, a user with a password manages other members", async ()
   const page = await open(browser, `https://${TLS_NODE}/`, { expected: ["status of 401"] });
   await page.getByLabel("User", { exact: true }).fill("admin");
   await page.getByLabel("Password").fill(TLS_PASSWORD);
-  await page.locator("#dialog").getByRole("button", { name: "Sign in" }).click();
+  await page.locator("dialog:last-of-type").getByRole("button", { name: "Sign in" }).click();
   const healthy = () => waitHealth(page, "healthy; tolerates 1 more failure");
   await healthy();
-  for (const [label, state] of [["Demote", "learner"], ["Promote", "follower"], ["Elect", "leader"], ["Restart", "up"], ["Kill", "stopped"], ["Start", "up"], ["Stop", "in standby"], ["Start", "up"]]) {
+  for (const [label, state] of [["Demote", "learner"], ["Promote", "follower"], ["Elect", "leader"], ["Restart", "up"], ["Kill", "not running"], ["Start", "up"], ["Stop", "in standby"], ["Start", "up"]]) {
     await press(page, label, "n2");
     await done(page, label, "n2");
     await waitRow(page, "n2", state);
@@ -679,6 +678,7 @@ await check("a demo shows its diagram and its controls on the first screen", asy
     await fits(page);
     await page.screenshot({ path: `${OUT}/demo-${viewport.width}x${viewport.height}.png` });
     await menuOf(page, "n1").click();
+    same("the actions that would break the demo", await page.getByRole("menuitem", { name: /Remove|Demote|Stop/ }).count(), 0);
     same("the Kill buttons", await page.getByText("Kill", { exact: true }).count(), 1);
     await close(page);
   }
@@ -707,6 +707,10 @@ await check("the panel of a demo breaks its nodes, heals them, and tells a story
   await waitHealth(page, "healthy; tolerates 1 more failure");
   await until(page, () => /Acknowledged[1-9][\d,]*Read back[1-9][\d,]*Lost0$/.test(document.querySelector(".demo-writes dl")?.textContent));
   await whole();
+
+  await ask(`http://${DEMO}/write/demo/00`, { method: "PUT", body: "mine" });
+  await ask(`http://${DEMO}/delete/demo/01`, { method: "DELETE" });
+  await panel.getByText("2 by other clients").waitFor();
 
   const told = await state();
   const leader = told.nodes.find((node) => node.number === told.leader).name;

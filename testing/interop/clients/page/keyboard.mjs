@@ -1,6 +1,11 @@
-// Operates the dashboard with key presses alone.
+// Operates the dashboard, mostly with key presses.
 
 export const MARKUP = "<img src=x onerror=alert(1)>";
+
+/** The dialog on top. */
+export const DIALOG = "dialog:last-of-type";
+
+export const click = (page, name) => page.getByRole("button", { name, exact: true }).last().click();
 
 export const base64 = (text) => Buffer.from(text).toString("base64");
 
@@ -11,8 +16,8 @@ export async function loaded(page) {
 
 /** Moves to a control with Tab or the arrow keys, and presses Enter. */
 export async function activate(page, name, role = "button") {
-  await page.locator("[aria-busy]:visible").waitFor({ state: "detached" });
-  const target = page.getByRole(role, { name, exact: true });
+  await page.locator(`.stack[aria-busy]:visible, ${DIALOG} [aria-busy]`).first().waitFor({ state: "detached" });
+  const target = page.getByRole(role, { name, exact: true }).last();
   for (let presses = 0; presses < 200; presses += 1) {
     const position = await target.evaluate((element) => element.compareDocumentPosition(document.activeElement));
     if (position === 0) return page.keyboard.press("Enter");
@@ -29,7 +34,7 @@ export async function choose(page, subject, item) {
 
 /** Types into the fields of the dialog, and presses Enter in the last of them. */
 export async function submit(page, ...values) {
-  await page.locator("#dialog[open]").waitFor();
+  await page.locator(`${DIALOG} form:not([aria-busy])`).waitFor();
   for (const [index, value] of values.entries()) {
     if (index) await page.keyboard.press("Tab");
     const isChoice = await page.evaluate(() => document.activeElement.matches("select"));
@@ -41,7 +46,7 @@ export async function submit(page, ...values) {
 export const shows = (page, selector, text) => page.locator(`${selector}:visible`, { hasText: text }).first().waitFor();
 
 /** Sends a request as the page's user. */
-export const call = (page, path, body) => page.evaluate(async (request) => (await import("/page/api.js")).post(...request), [path, body]);
+export const call = (page, path, body) => page.evaluate(async (request) => (await import("/page/api.js")).query(...request), [path, body]);
 
 /** Checks that the view fits both screens and has made no element of `MARKUP`, and saves screenshots. */
 export async function capture({ fits, same, LAPTOP, PHONE, OUT }, page, name) {

@@ -2,14 +2,11 @@
 
 import fs from "node:fs";
 
-import { base64, call, capture, MARKUP, shows, submit } from "./keyboard.mjs";
+import { base64, call, capture, click, DIALOG, MARKUP, shows, submit } from "./keyboard.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
 
 const { TLS_NODE, TLS_PASSWORD } = process.env;
-
-/** @type {(page: Page, name: string | RegExp) => Promise<void>} */
-const click = (page, name) => page.getByRole("button", { name, exact: true }).last().click();
 
 /** @type {(page: Page, text: string) => Promise<void>} */
 async function search(page, text) {
@@ -22,7 +19,27 @@ async function preview(page, prefix, title) {
   await click(page, "Delete a prefix");
   await page.getByLabel("Prefix", { exact: true }).fill(prefix);
   await submit(page);
-  await shows(page, "#dialog h2", title);
+  await shows(page, DIALOG, title);
+}
+
+/** Confirms a preview that has `planned`, and waits for a banner with `result`. @type {(page: Page, planned: string, result: string) => Promise<void>} */
+async function confirm(page, planned, result) {
+  await shows(page, DIALOG, planned);
+  await submit(page);
+  await shows(page, ".undo:first-child", result);
+}
+
+/** Undoes the newest plan that offers it. @type {(page: Page, planned: string, result: string) => Promise<void>} */
+async function undo(page, planned, result) {
+  await page.getByRole("button", { name: "Undo" }).first().click();
+  await confirm(page, planned, result);
+}
+
+/** @type {(page: Page, from: string, to: string) => Promise<void>} */
+async function rename(page, from, to) {
+  await page.getByLabel("Prefix", { exact: true }).fill(from);
+  await page.getByLabel("New prefix").fill(to);
+  await submit(page);
 }
 
 /** Needs the 100,000 keys under many/. @type {(helpers: Record<string, any>, page: Page) => Promise<void>} */
@@ -38,8 +55,7 @@ export async function checkLargeSearch({ nodes, ask, same }, page) {
   await ask(`${nodes[0]}/write/later`, { method: "PUT" });
   await shows(page, "#tree-status", "The store has changed since");
   same("the scans that a write caused", scans, 0);
-  await preview(page, "many/", "Delete 100,000 keys");
-  await shows(page, "#dialog", "needs hstore-cli revert");
+  await preview(page, "many/", "100,000 keys to delete");
 }
 
 /** @param {Record<string, any>} helpers */
@@ -49,13 +65,18 @@ export async function checkKeys(helpers) {
   const put = (key, value, lease) => post("/v3/kv/put", { key: base64(key), value: base64(value), lease });
   const read = async (prefix) => (await json(`${nodes[0]}/read?prefix=${encodeURIComponent(prefix)}`)).entries;
   const grant = async () => (await post("/v3/lease/grant", { TTL: 600 })).ID;
+  /** Opens the Keys view without the banners of earlier checks. */
+  const openKeys = async (url = `${nodes[0]}/#keys`) => {
+    for (const { id } of (await json(`${nodes[0]}/plans`)).plans) await json(`${nodes[0]}/plans/${id}`, { method: "DELETE" });
+    return open(browser, url, { expected: ["/plans"] });
+  };
   const address = (key) => `${nodes[0]}/#keys/${base64(key)}`;
 
   await check("keys: a save keeps the TTL, CRLF and the tree, and nothing is stale", async () => {
     const lease = await grant();
     await put("services/web/1", "a\r\nb", lease);
     await put("services/db/1", "");
-    const page = await open(browser, address("services/web/1"), { expected: ["/v3/kv/"] });
+    const page = await open(browser, address("services/web/1"), { expected: ["/v3/kv/", "/write"] });
     const stored = async () => (await read("services/web/1")).map((entry) => [entry.value, entry.lease]);
     const restoreFirst = async () => {
       await click(page, "History");
@@ -140,59 +161,34 @@ export async function checkKeys(helpers) {
     await Promise.all(Array.from({ length: 130 }, (_, at) => put(`${prefix}n/${at}`, Buffer.from([0xff, at]))));
     for (const [name, lease] of [[MARKUP], ["alive", alive], ["ended", ended], [`lock/${BigInt(alive).toString(16)}`, alive], ["raced"]]) await put(prefix + name, "old", lease);
     await put("jan's jobs0", "outside");
-    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/v3/kv/txn", "/v3/kv/range", "/read"] });
-    await preview(page, prefix, "Delete 135 keys");
+    const page = await openKeys();
+    await preview(page, prefix, "135 keys to delete");
     await capture(helpers, page, "delete-preview");
     await put(`${prefix}unseen`, "new");
     await submit(page, "135");
-    await shows(page, "#dialog .bad", "Nothing was deleted");
+    await shows(page, ".undo", "Stopped: no changes");
+    await click(page, "Dismiss");
     const before = await read(prefix);
-    await submit(page);
-    await shows(page, "#dialog h2", "Delete 136 keys");
+    await preview(page, prefix, "136 keys to delete");
     await submit(page, "136");
     await shows(page, ".undo", String.raw`hstore-cli revert 'jan'\''s jobs/' --prefix --to ${before.at(-1).revision} --until ${before.at(-1).revision + 1} --fingerprint c5b4a0eb`);
     same("the remaining keys", (await read("jan")).map(({ value }) => value), ["outside"]);
     await capture(helpers, page, "deleted");
 
     await post("/v3/lease/revoke", { ID: ended });
-    // The last batch fails once, and then races with a write.
-    let attempts = 0;
-    await page.route("**/v3/kv/txn", async (route) => {
-      const attempt = route.request().postData().includes(base64(`${prefix}raced`)) && (attempts += 1);
-      if (attempt === 2) await put(`${prefix}raced`, "theirs");
-      await (attempt === 1 ? route.abort() : route.continue());
-    });
-    await click(page, "Undo");
-    await shows(page, ".undo", "stopped after 127 keys");
-    await click(page, "Undo");
-    for (const text of ["133 keys restored", "1 key skipped: written again", "1 key skipped: the lease", "1 key skipped: part of a lock"]) await shows(page, ".undo", text);
+    await put(`${prefix}raced`, "theirs");
+    await undo(page, "keys to create", "Done: 133 keys created");
+    for (const text of ["1 key skipped: written again", "1 key skipped: the lease", "1 key skipped: part of a lock"]) await shows(page, ".undo", text);
     const content = (entry) => [entry.key, entry.value ?? entry.value_base64, entry.lease];
     before.at(-2).value = "theirs";
     same("the keys", (await read(prefix)).map(content), before.filter(({ key }) => !/ended|lock/.test(key)).map(content));
     await page.screenshot({ path: `${OUT}/undone.png` });
 
-    await preview(page, `${prefix}alive`, "Delete 1 key");
-    await submit(page);
-    await shows(page, ".undo", "Deleted 1 key");
+    await preview(page, `${prefix}alive`, "1 key to delete");
+    await confirm(page, "1 key to delete", "Done: 1 key deleted");
     await post("/v3/kv/compaction", { revision: (await post("/v3/lease/revoke", { ID: alive })).header.revision });
     await click(page, "Undo");
-    await shows(page, ".undo", "from a backup");
-  });
-
-  await check("keys: an undo follows the table that the CLI is tested with", async () => {
-    const cases = JSON.parse(fs.readFileSync(new URL("undo-cases.json", import.meta.url), "utf8"));
-    const leases = { alive: await grant(), ended: await grant() };
-    const keyOf = ({ key }) => `undo/${key.replace("LEASE", BigInt(leases.alive).toString(16))}`;
-    for (const row of cases) if (row.before) await put(keyOf(row), row.before, leases[row.lease]);
-    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/v3/kv/txn", "/read"] });
-    await preview(page, "undo/", "Delete");
-    await submit(page);
-    await shows(page, ".undo", "Deleted");
-    await post("/v3/lease/revoke", { ID: leases.ended });
-    for (const row of cases) if (row.later) await put(keyOf(row), row.later);
-    await click(page, "Undo");
-    for (const row of cases) if (row.skip) await shows(page, ".undo", `${row.skip} (${keyOf(row)})`);
-    same("the keys", (await read("undo/")).map(({ key, value, lease }) => [key, value, lease]), cases.filter((row) => row.after).map((row) => [keyOf(row), row.after, leases[row.lease]]));
+    await shows(page, "#notice", "from a backup");
   });
 
   await check("keys: a rename loses no concurrent write, keeps leases, and can be undone", async () => {
@@ -201,94 +197,75 @@ export async function checkKeys(helpers) {
     await put("move/to/10", "theirs", lease);
     await put("move/to/other", "theirs");
     const content = async (prefix) => (await read(prefix)).map((entry) => [entry.key, entry.value, entry.lease]);
-    const page = await open(browser, address("move/to/other"), { expected: ["/read"] });
-    const rename = async (to) => {
-      await page.getByLabel("Prefix", { exact: true }).fill("move/from/");
-      await page.getByLabel("New prefix").fill(to);
-      await submit(page);
-    };
-    await click(page, "Rename a prefix");
-    await rename("move/");
-    await shows(page, "#dialog .bad", "overlap");
-    await rename("move/to/");
-    await shows(page, "#dialog", "This overwrites 1 key");
+    const page = await openKeys(address("move/to/other"));
+    await click(page, "Rename or copy a prefix");
+    await rename(page, "move/from/", "move/");
+    await shows(page, `${DIALOG} .bad`, "overlap");
+    await rename(page, "move/from/", "move/to/");
+    await shows(page, DIALOG, "1 key to overwrite");
     await capture(helpers, page, "rename-preview");
     await put("move/from/79", "concurrent");
     const before = await content("move/");
-    await submit(page);
-    for (const text of ["Renamed 64 keys", "written after the preview"]) await shows(page, ".undo", text);
+    await confirm(page, "69 keys to create", "another client has changed one of the keys");
     same("the replaced key", await content("move/to/10"), [["move/to/10", "v", lease]]);
     same("the keys that are left", (await content("move/from/")).length, 6);
     await capture(helpers, page, "renamed");
-    await click(page, "Undo");
-    await shows(page, ".undo", "65 keys restored63 keys removed");
+    await undo(page, "64 keys to create", "Done: 64 keys created, 1 key updated, 63 keys deleted");
     same("the keys after the undo", await content("move/"), before);
 
-    // Another client writes before each transaction.
-    let others = 0;
-    await page.route("**/v3/kv/txn", (route) => put(`move/new/x${(others += 1)}`, "").then(() => route.continue()));
-    await click(page, "Rename a prefix");
-    await rename("move/new/");
-    await shows(page, "#dialog h2", "Rename 70 keys");
-    await submit(page);
-    await shows(page, ".undo", "--except");
-    await page.unroute("**/v3/kv/txn");
-    await click(page, "Undo");
-    await shows(page, ".undo", "70 keys removed");
-    same("the other client's keys", (await read("move/new/")).length, others);
-
-    await click(page, "Rename");
-    await page.getByLabel("New name").fill(`move/to/other${MARKUP}`);
-    await submit(page);
-    await shows(page, "#dialog h2", "Rename 1 key");
-    await submit(page);
-    await shows(page, ".undo", "Renamed 1 key");
+    await click(page, "Rename or copy");
+    await submit(page, `move/to/other${MARKUP}`);
+    await confirm(page, "1 key to create", "Done: 1 key created");
+    await shows(page, "#key-name", MARKUP);
     same("the renamed key", await content("move/to/o"), [[`move/to/other${MARKUP}`, "theirs", undefined]]);
   });
 
   await check("keys: undos work in a row, and keep the only copy of a moved key", async () => {
     for (const name of ["1", "2"]) await put(`twice/a/${name}`, name);
-    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/read"] });
+    const page = await openKeys();
     for (const [from, to] of ["ab", "bc"]) {
-      await click(page, "Rename a prefix");
-      await page.getByLabel("Prefix", { exact: true }).fill(`twice/${from}/`);
-      await page.getByLabel("New prefix").fill(`twice/${to}/`);
-      await submit(page);
-      await shows(page, "#dialog h2", "Rename 2 keys");
-      await submit(page);
-      await shows(page, "#view-keys", `revert twice/${from}/ twice/${to}/`);
+      await click(page, "Rename or copy a prefix");
+      await rename(page, `twice/${from}/`, `twice/${to}/`);
+      await confirm(page, "2 keys to create", `revert twice/${from}/ twice/${to}/`);
     }
     await put("twice/a/1", "again");
-    await click(page, "Undo");
-    await shows(page, "#view-keys", "2 keys restored");
-    await click(page, "Undo");
-    await shows(page, "#view-keys", "the other key of its move is skipped (twice/b/1)");
+    await undo(page, "2 keys to create", "Undo the changes to twice/b/… and twice/c/…DismissDone");
+    await undo(page, "the other key of its move is skipped (twice/b/1)", "Done: 1 key created");
     same("the keys", (await read("twice/")).map(({ key, value }) => `${key}=${value}`), ["twice/a/1=again", "twice/a/2=2", "twice/b/1=1"]);
   });
 
-  await check("keys: the history of a prefix finds and restores deleted keys", async () => {
+  await check("keys: the history of a prefix follows a delete, and restores its keys", async () => {
     for (const name of ["1", "2", MARKUP]) await put(`past/${name}`, name);
-    await post("/v3/kv/deleterange", { key: base64("past/"), range_end: base64("past0") });
-    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/read"] });
+    const page = await openKeys();
     await page.getByText("History of a prefix").click();
     await shows(page, "#past-changes", "revision");
     await page.locator("#past-prefix").fill("past/");
     await page.getByLabel("Only deleted keys").check();
+    await shows(page, "#past-status", "None");
+    await post("/v3/kv/deleterange", { key: base64("past/"), range_end: base64("past0") });
     await shows(page, "#past-changes", "deleted past/1");
     await capture(helpers, page, "prefix-history");
     await click(page, "Restore past/1");
-    await shows(page, "#view-keys", "1 key restored");
+    await confirm(page, "1 key to create", "Done: 1 key created");
     await click(page, "Restore all");
-    await shows(page, "#view-keys", "2 keys restored");
+    await confirm(page, "2 keys to create", "Done: 2 keys created");
     same("the keys", (await read("past/")).length, 3);
+
+    await put("..", "dots");
+    await page.goto(address(".."));
+    await click(page, "History");
+    await shows(page, "#past", "version 1");
+    await click(page, "New key");
+    await submit(page, "..");
+    await shows(page, `${DIALOG} .bad`, "This key exists");
   });
 
   await check("keys: an export is imported exactly, and a bad file changes nothing", async () => {
     for (const [name, value] of [["binary", Buffer.from([0xff, 0])], ["empty", ""], ["é/text", "\ufeffa\r\n"]]) await put(`source/${name}`, value);
-    const page = await open(browser, `${nodes[0]}/#keys`, { expected: ["/v3/kv/txn", "/read"] });
+    const page = await openKeys();
     await click(page, "Export");
     await page.getByLabel("Prefix", { exact: true }).fill("source/");
-    await page.getByLabel("Key names").selectOption("relative");
+    await page.getByLabel("Key names").selectOption({ label: "without the prefix" });
     const [saved] = await Promise.all([page.waitForEvent("download"), submit(page)]);
     const file = fs.readFileSync(await saved.path(), "utf8");
     same("the first record", file.split("\n")[0], '{"key":"binary","value_b64":"/wA="}');
@@ -299,23 +276,22 @@ export async function checkKeys(helpers) {
     };
     await click(page, "Import");
     for (const [text, error] of [
-      [file.slice(0, -3), "record 3 is incomplete"],
-      [file + file, "repeats a key"],
+      [file.slice(0, -3), "line 3"],
+      [file + file, "copy/binary is repeated"],
       ['[{"key":"a","flags":0,"value":"Yg=="}]', "nothing else"],
-      [file + JSON.stringify({ key: "ü", value: "x".repeat(1600000) }), /too large|exceeds/],
+      [file + JSON.stringify({ key: "ü", value: "x".repeat(1600000) }), /copy\/ü: .*(too large|exceeds)/],
     ]) {
       await upload(text);
-      await shows(page, "#dialog .bad", error);
+      await shows(page, `${DIALOG} .bad`, error);
     }
     same("the keys of bad files", await read("copy/"), []);
+    await put("copy/other", "");
+    await page.getByLabel("Other keys under that prefix").selectOption("sync");
     await upload(file);
-    await shows(page, "#dialog h2", "Import 3 keys");
-    await submit(page);
-    await shows(page, ".undo", "hstore-cli revert copy/ --prefix");
+    await confirm(page, "3 keys to create, 1 key to delete", "hstore-cli revert copy/ --prefix");
     const relative = async (prefix) => (await read(prefix)).map((entry) => [entry.key.slice(prefix.length), entry.value ?? entry.value_base64]);
     same("the imported keys", await relative("copy/"), await relative("source/"));
-    await click(page, "Undo");
-    await shows(page, ".undo", "3 keys removed");
+    await undo(page, "3 keys to delete", "Done: 1 key created, 3 keys deleted");
   });
 
   await check("keys: the editor asks before it makes JSON invalid", async () => {
@@ -324,7 +300,7 @@ export async function checkKeys(helpers) {
     await click(page, "Edit");
     await page.getByLabel("New value").fill("{");
     await click(page, "Save");
-    await shows(page, "#dialog", "no longer valid JSON");
+    await shows(page, "dialog:last-of-type", "no longer valid JSON");
     await page.keyboard.press("Escape");
     same("the value", (await read("document"))[0].value, "{}");
     await click(page, "Save");
@@ -347,6 +323,7 @@ export async function checkKeys(helpers) {
     for (const key of ["team/Services/web", "dns/server", "motd", "in/service"]) await call(page, "/v3/kv/put", { key: base64(key), value: base64("10.0.0.7:80"), lease });
     await call(page, "/v3/kv/put", { key: base64("team/about") });
     await click(page, "Sign out");
+    await shows(page, DIALOG, "You have signed out");
     await submit(page, "kim", "secret");
     await click(page, /^from c/);
     await click(page, /^team\//);
@@ -366,10 +343,9 @@ export async function checkKeys(helpers) {
     await page.screenshot({ path: `${OUT}/authors.png`, fullPage: true });
     truth("the list is beside the key", await page.locator("#tree").isHidden());
     await page.getByRole("link", { name: "Back to the list" }).click();
-    await preview(page, "team/a", "Delete 1 key");
-    await submit(page);
+    await preview(page, "team/a", "1 key to delete");
+    await confirm(page, "1 key to delete", "Done");
     await shows(page, "#tree-status", "2 found in 3 keys");
-    await click(page, "Undo");
-    await shows(page, ".undo", "1 key restored");
+    await undo(page, "1 key to create", "Done: 1 key created");
   });
 }

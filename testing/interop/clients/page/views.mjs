@@ -31,7 +31,7 @@ export async function checkViews(helpers) {
     await page.getByRole("button", { name: "Delete", exact: true }).focus();
     for (let repeat = 0; repeat < 2; repeat += 1) await page.keyboard.down("Enter");
     await page.keyboard.up("Enter");
-    truth("a held Enter key confirmed the dialog", await page.locator("#dialog").isVisible());
+    truth("a held Enter key confirmed the dialog", await page.locator("dialog:last-of-type").isVisible());
     await submit(page);
     await shows(page, "#notice", "Key deleted");
   });
@@ -67,8 +67,9 @@ export async function checkViews(helpers) {
       return route.fulfill({ json: { TTL: "9", grantedTTL: "10", keys: Array.from({ length }, (_, at) => base64(`services/web-${at}`)) } });
     });
     await activate(page, "Leases", "link");
-    for (const text of ["1–20 of 200,000", "too many to list", "and 995 more", "Only 100 of 200,000"]) await shows(page, "#view-leases", text);
-    truth(`${requests} requests`, requests < 130);
+    for (const text of ["1–20 of 200,000", "too many to list", "and 995 more", "only 499 of 200,000"]) await shows(page, "#view-leases", text);
+    truth(`${requests} requests`, requests < 530);
+    same("claims about locks", await page.getByText("No locks.").count(), 0);
     await capture(helpers, page, "many-leases");
     await activate(page, "Next leases");
     await shows(page, "#view-leases", "21–40 of 200,000");
@@ -85,7 +86,7 @@ export async function checkViews(helpers) {
     };
     await activate(page, "Add a function");
     await upload(Buffer.from("no module"));
-    await page.locator("#dialog[open] .bad").waitFor();
+    await page.locator("dialog:last-of-type .bad").waitFor();
     await upload(MODULE);
     await shows(page, "#view-functions td", createHash("sha256").update(MODULE).digest("hex"));
     await capture(helpers, page, "functions");
@@ -105,7 +106,7 @@ export async function checkViews(helpers) {
     const page = await open(browser, `${nodes[0]}/#backups`, { expected: ["/cluster/config"] });
     await activate(page, "Configure");
     await submit(page, "relative");
-    await shows(page, "#dialog .bad", "absolute path");
+    await shows(page, "dialog:last-of-type .bad", "absolute path");
     await submit(page, location);
     await shows(page, "#notice", "Updated");
     await eventually("the backup is up to date", async () => {
@@ -127,7 +128,7 @@ export async function checkSnapshot({ browser, nodes, open, json, same, truth })
   for (const recipient of [/age1\w+/.exec(identity)[0], null]) {
     await json(`${nodes[0]}/cluster/config`, { method: "PATCH", body: JSON.stringify({ cluster: { "backup-recipients": recipient } }) });
     await activate(page, "Save snapshot");
-    await shows(page, "#dialog", recipient ? "It is encrypted" : "It is not encrypted");
+    await shows(page, "dialog:last-of-type", recipient ? "It is encrypted" : "It is not encrypted");
     const [download] = await Promise.all([page.waitForEvent("download"), submit(page)]);
     same("the extension", download.suggestedFilename().split(".").at(-1), recipient ? "age" : "snapshot");
     const file = await download.path();
