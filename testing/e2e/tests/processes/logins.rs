@@ -62,7 +62,7 @@ fn login_is_renewed_without_a_quorum_and_its_end_is_committed_later() {
     let mut nodes = world.cluster(3, "");
     nodes[0].enable_auth();
     let token = sign_in(&nodes[0], "app");
-    nodes[1..].iter_mut().for_each(|node| node.kill());
+    nodes[1..].iter_mut().for_each(Node::kill);
     let renewed = renew(&nodes[0], &token).unwrap();
     assert_eq!(sign_out(&nodes[0], &renewed), "node");
     assert!(!accepts(&nodes[0], &token));

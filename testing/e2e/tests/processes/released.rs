@@ -250,6 +250,25 @@ fn an_upgraded_cluster_has_a_rollback_window_until_it_is_finished() {
     run("config set rollback-window 1s").failed(2, "upgrade finish");
     assert_contains(&run("config set rollback-window hold").ok(), "held open");
 
+    // The previous release could not apply the end of a login.
+    let curl = |method: &str, args: &[&str]| {
+        let ca = node.data.join("tls/ca.pem");
+        let url = format!(
+            "https://{}/login",
+            node.address().trim_start_matches("https://")
+        );
+        let mut curl = sample.command("curl", &format!("--silent -X {method} {url}"));
+        sample
+            .host
+            .world
+            .run(curl.arg("--cacert").arg(ca).args(args))
+            .json()
+    };
+    let issued = curl("POST", &["-d", r#"{"name":"ops","password":"pw"}"#]);
+    let header = format!("authorization: {}", issued["token"].as_str().unwrap());
+    assert_eq!(curl("DELETE", &["-H", &header])["ended_on"], "node");
+    assert_eq!(curl("DELETE", &["-H", &header])["status"], 401);
+
     run("credentials app --dir app").ok();
     let as_app = "--cacert app/ca.pem --cert app/cert.pem --key app/key.pem";
     run(&format!("upgrade finish {as_app}")).failed(6, "permission_denied");

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::identity::claimed_login;
+use crate::pipeline::write::submit;
 
 /// Beyond this number, the oldest sign-out is forgotten.
 const ENDED_MAX: usize = 1024;
@@ -91,7 +92,7 @@ impl SignOuts {
         }
         // The only refusal is for a user who no longer exists, and so has no logins.
         let proposal = Proposal::new(Principal::Node, command);
-        let submitted = Box::pin(node.submit(proposal, Instant::now() + ATTEMPT));
+        let submitted = Box::pin(submit(node, None, proposal, Instant::now() + ATTEMPT));
         if submitted.await.is_err() {
             return false;
         }

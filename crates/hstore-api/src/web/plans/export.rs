@@ -74,7 +74,8 @@ impl Export {
             if key.is_empty() && pair.key.ends_with(b"/") && pair.value.is_empty() {
                 // The folder of the prefix itself, as in Consul.
                 continue;
-            } else if key.is_empty() {
+            }
+            if key.is_empty() {
                 let remedy = "Export the names with the prefix.";
                 return Err(refusal(&pair.key, "it is empty without the prefix", remedy));
             } else if pair.lease != 0 && ttl.is_none() {
