@@ -123,8 +123,8 @@ async function act({ verb, label, text, danger, typed }, row) {
 
 /** Returns the menu items of a node. @type {(row: Member) => import("./menu.js").Item[]} */
 export function nodeActions(row) {
-  // A demo owns its processes and its membership, so they are controlled from its panel.
-  const actions = ACTIONS.filter((action) => action.applies(row) && (!cluster.isDemo || action.verb === "transfer"));
+  // The stories of a demo depend on its nodes, so only its panel controls them.
+  const actions = cluster.isDemo ? [] : ACTIONS.filter((action) => action.applies(row));
   const denied = isLost() ? "needs the connection" : unlessRoot();
   return actions.map((action) => ({ label: action.label, danger: action.danger, denied, run: () => act(action, row) }));
 }

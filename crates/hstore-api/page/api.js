@@ -11,6 +11,17 @@
 /** This exceeds the node's own deadline, whose error says more. */
 const TIMEOUT_MS = 15000;
 
+/** A request gets time to send its body at this rate. */
+const UPLOAD_BYTES_PER_MS_MIN = 4;
+
+/** A response that has sent data within this time may be the very cause of a stream's silence. */
+const PROGRESS_MS = 2000;
+
+const TIMED_OUT =
+  location.protocol === "http:"
+    ? "the request has timed out. Over plain HTTP, a browser has only six connections to a node, so close other windows of this dashboard."
+    : "the request has timed out";
+
 /** For requests whose duration depends on the amount of data, or on another process. */
 export const LONG_MS = 10 * 60 * 1000;
 
@@ -46,8 +57,8 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
 let login = { token: () => null, rejected() {} };
 let isFrozen = false;
 
-/** @type {Set<AbortController>} */
-const pending = new Set();
+/** The open requests, each with the time of its last data. @type {Map<AbortController, number>} */
+const pending = new Map();
 
 /** @param {Login} owner */
 export function useLogin(owner) {
@@ -56,7 +67,7 @@ export function useLogin(owner) {
 
 /** Fails the requests that wait for a response. They would use up the browser's connections to a silent node. */
 export function abortPending() {
-  for (const request of pending) request.abort();
+  for (const [request, heardAt] of pending) if (isFrozen || Date.now() - heardAt > PROGRESS_MS) request.abort();
 }
 
 /** Stops all work of the page: from now on, only a request with its own token ever returns. */
@@ -80,14 +91,21 @@ async function refusalOf(response) {
   );
 }
 
-/** @type {<T>(path: string, options: Options, read: (response: Response) => T | Promise<T>) => Promise<T>} */
+/** @type {<T>(path: string, options: Options, read: (response: Response, onData: () => void) => T | Promise<T>) => Promise<T>} */
 async function send(path, { json, timeoutMs = TIMEOUT_MS, token: ownToken, ...options }, read) {
   const unlessFrozen = async () => isFrozen && !ownToken && new Promise(() => {});
   await unlessFrozen();
   const token = ownToken ?? login.token();
   const request = new AbortController();
-  const timer = setTimeout(() => request.abort(), timeoutMs);
-  pending.add(request);
+  const body = json === undefined ? options.body : new Blob([JSON.stringify(json)]);
+  const expire = () => request.abort(TIMED_OUT);
+  let timer = setTimeout(expire, timeoutMs + (body instanceof Blob ? body.size / UPLOAD_BYTES_PER_MS_MIN : 0));
+  const onData = () => {
+    clearTimeout(timer);
+    timer = setTimeout(expire, timeoutMs);
+    pending.set(request, Date.now());
+  };
+  pending.set(request, 0);
   try {
     // A proxy may serve the dashboard under a path of its own.
     const response = await fetch(`.${path}`, {
@@ -95,8 +113,8 @@ async function send(path, { json, timeoutMs = TIMEOUT_MS, token: ownToken, ...op
       credentials: "same-origin",
       cache: "no-store",
       redirect: "error",
-      body: json === undefined ? undefined : JSON.stringify(json),
       ...options,
+      body,
       headers: {
         ...(json !== undefined && { "Content-Type": "application/json" }),
         ...(token && { Authorization: `Bearer ${token}` }),
@@ -104,7 +122,7 @@ async function send(path, { json, timeoutMs = TIMEOUT_MS, token: ownToken, ...op
       },
       signal: AbortSignal.any(options.signal ? [request.signal, options.signal] : [request.signal]),
     });
-    if (response.ok) return await read(response);
+    if (response.ok) return await read(response, onData);
     const refusal = await refusalOf(response);
     if (refusal.status === 401 && token === login.token() && !isFrozen) login.rejected(refusal);
     throw refusal;
@@ -112,7 +130,7 @@ async function send(path, { json, timeoutMs = TIMEOUT_MS, token: ownToken, ...op
     if (error instanceof Refusal || options.signal?.aborted) throw error;
     throw new Refusal(
       "unreachable",
-      request.signal.aborted ? "the node does not respond" : "the connection to the node failed",
+      request.signal.reason === TIMED_OUT ? TIMED_OUT : "the connection to the node was lost",
     );
   } finally {
     clearTimeout(timer);
@@ -126,7 +144,15 @@ export const ask = (path, options = {}) => send(path, options, (response) => res
 
 /** Returns the JSON of a response, or null if it is empty. @type {(path: string, options?: Options) => Promise<any>} */
 export const get = (path, options = {}) =>
-  send(path, options, async (response) => JSON.parse((await response.text()) || "null"));
+  send(path, options, async (response, onData) => {
+    const observer = new TransformStream({
+      transform(chunk, output) {
+        onData();
+        output.enqueue(chunk);
+      },
+    });
+    return JSON.parse((await new Response(response.body?.pipeThrough(observer)).text()) || "null");
+  });
 
 /** Reads by POST. Changes go through `write`. @type {(path: string, json: unknown, options?: Options) => Promise<any>} */
 export const query = (path, json, options = {}) =>

@@ -107,7 +107,8 @@ async function choose(key, isFromAddress = false) {
     if (!discards) key = selection.key;
   }
   if (!isOpen) return;
-  if (location.hash !== hashOf(key)) history[isFromAddress ? "replaceState" : "pushState"](null, "", hashOf(key));
+  if (location.hash !== hashOf(key))
+    history[isFromAddress ? "replaceState" : "pushState"](history.state, "", hashOf(key));
   showCard(true);
   reveal(key);
   if (selection && hashOf(selection.key) === hashOf(key)) return;

@@ -3,7 +3,7 @@
 // Invariants:
 // - The page shows data of only one user and one cluster. If either changes, or the user loses a
 //   permission, the document is emptied and loaded again, which no view can outlast.
-// - A draft is returned only to the user who wrote it.
+// - A draft, and a key in the address, return only to their user. Without authentication, they belong to anyone.
 
 import { freeze, hasCode, messageOf, NEEDS_LEADER, query, useLogin } from "./api.js";
 import { confirmed, prompt } from "./dialog.js";
@@ -15,13 +15,15 @@ import { isWriting, write } from "./write.js";
 
 /**
  * @typedef {import("./spans.js").Span} Span
- * @typedef {{ user: string | null, auth_enabled: boolean, may_administer: boolean, may_back_up: boolean, readable: Span[], writable: Span[] }} Caller
- * @typedef {{ draft: () => unknown, restore: (draft: any) => void, signedIn: () => void, signedOut: () => void }} Page
+ * @typedef {{ user: string | null, cluster: string }} Author
+ * @typedef {{ key: Uint8Array, revision?: number }} Draft
+ * @typedef {Author & { auth_enabled: boolean, may_administer: boolean, may_back_up: boolean, readable: Span[], writable: Span[] }} Caller
+ * @typedef {{ draft: () => Draft | null, restore: (draft: any) => void, signedIn: () => void, signedOut: () => void }} Page
  */
 
 const TOKEN = "hstore-token";
 
-/** The user and the cluster to which the rest of the session storage belongs. */
+/** The caller to whom the rest of the session storage belongs. */
 const OWNER = "hstore-owner";
 
 const RENEWAL_MS_MAX = 60000;
@@ -31,20 +33,22 @@ const NO_QUORUM =
   "This node cannot reach a quorum, which it needs to check a password. Try again, open another member's dashboard, " +
   "use a client certificate, or run hstore-cli doctor on a member's host.";
 
+const IF_COPIED = "If someone may have copied the login, change your password.";
+
 /** @type {Record<string, string>} */
 const SIGNED_OUT = {
   cluster: "You have signed out.",
   node:
     "You have signed out on this node only, because the cluster has no quorum or is not fully upgraded. " +
-    "The other members may accept the login for up to 15 minutes.",
-  repeated:
-    "You have signed out on this node. Its reply was lost, so the other members may accept the login for up to 15 minutes.",
-  unknown: "This tab has dropped the login, but the node has not confirmed its end. It expires within 15 minutes.",
+    `The node tells the other members as soon as it can, unless it restarts first. ${IF_COPIED}`,
+  repeated: `You have signed out on this node. Its reply was lost, so the other members may not know. ${IF_COPIED}`,
+  unknown: `This tab has dropped the login, but the node has not confirmed its end. ${IF_COPIED}`,
 };
 
 /** @type {Caller} */
 export const caller = {
   user: null,
+  cluster: "",
   auth_enabled: false,
   may_administer: false,
   may_back_up: false,
@@ -55,9 +59,9 @@ export const caller = {
 /** `ended` lasts until the document is replaced. @type {{ state: "unknown" | "signed in" | "signed out" | "ended" }} */
 export const login = { state: "unknown" };
 
-/** What the previous document of this tab has left. @type {{ message?: string, draft?: unknown }} */
+/** What the previous document of this tab has left. @type {{ author?: Author, message?: string, draft?: Draft | null }} */
 let handover = history.state ?? {};
-history.replaceState(null, "");
+history.replaceState({ author: handover.author }, "");
 
 /** @type {Page} */
 let page;
@@ -77,59 +81,87 @@ function wipe(message) {
   page.signedOut();
   freeze();
   document.title = "hstore";
-  put(document.body, h("main", {}, h("p", { class: "card", role: "status" }, plain(message))), $("messages"));
+  const reload = h("button", { type: "button", onclick: () => location.reload() }, "Reload");
+  $("stale").hidden = true;
+  put(
+    document.body,
+    $("messages"),
+    h("main", {}, h("p", { class: "card", role: "status" }, plain(message), " ", reload)),
+  );
   notice("");
 }
 
-/** Starts over in a new document. @type {(message: string, draft?: unknown) => void} */
-function restart(message, draft) {
+/** Starts over in a new document. @param {string} message */
+function restart(message, draft = page.draft()) {
   wipe(message);
-  history.replaceState({ message, draft }, "");
+  history.replaceState({ author: history.state?.author, message, draft }, "");
   location.reload();
 }
 
-/** Forgets what the tab has stored for a user, including the key in the address. */
-function forget() {
+function clearStorage() {
   for (const name of Object.keys(sessionStorage)) if (name !== TOKEN) sessionStorage.removeItem(name);
-  history.replaceState(null, "", location.hash.split("/")[0] || location.pathname);
 }
 
-/** Takes in a `caller` event. @type {(described: any, clusterId: string) => void} */
-export function acceptCaller(described, clusterId) {
+const clearAddress = () => history.replaceState(null, "", location.hash.split("/")[0] || location.pathname);
+
+/** @param {Author} author */
+const isOwn = ({ user, cluster }) => cluster === caller.cluster && (user === caller.user || !user || !caller.user);
+
+/** Marks the current entry of the tab's history as the caller's. That of another user loses its key. */
+export function claimAddress() {
+  if (!isOwn(history.state?.author ?? caller)) clearAddress();
+  history.replaceState({ author: { user: caller.user, cluster: caller.cluster } }, "");
+}
+
+/** Takes in a `caller` event. @type {(described: any, cluster: string) => void} */
+export function acceptCaller(described, cluster) {
   /** @type {Caller} */
-  const next = { ...described, readable: described.readable.map(toSpan), writable: described.writable.map(toSpan) };
-  const owner = JSON.stringify([next.user, clusterId]);
-  const isOther = owner !== (sessionStorage.getItem(OWNER) ?? owner);
-  if (isOther) forget();
-  sessionStorage.setItem(OWNER, owner);
+  const next = {
+    ...described,
+    cluster,
+    readable: described.readable.map(toSpan),
+    writable: described.writable.map(toSpan),
+  };
+  /** @type {Caller} */
+  const before = JSON.parse(sessionStorage.getItem(OWNER) ?? "null") ?? next;
+  const isOther = before.user !== next.user || before.cluster !== cluster;
+  const cause = isOther ? "the user or the cluster has changed" : hasLost(before, next) && "you have lost a permission";
+  if (cause) clearStorage();
+  sessionStorage.setItem(OWNER, JSON.stringify(next));
   if (!next.auth_enabled) sessionStorage.removeItem(TOKEN);
-  const isFirst = login.state !== "signed in";
-  if (!isFirst && isOther) return restart("The page was loaded again, because the user or the cluster has changed.");
-  if (!isFirst && hasLost(next))
-    return restart("The page was loaded again, because you have lost a permission.", page.draft());
+  if (cause && login.state === "signed in") return restart(`The page was loaded again, because ${cause}.`);
   Object.assign(caller, next);
   login.state = "signed in";
   put($("user"), next.user && ["Signed in as ", h("strong", {}, plain(next.user))]);
   $("sign-out").hidden = !token();
-  if (!isFirst) return;
-  if (handover.message) notice(handover.message, true);
-  if (handover.draft && !isOther) page.restore(handover.draft);
-  handover = {};
+  takeOver();
 }
 
-/** @param {Caller} next */
-const hasLost = (next) =>
-  (caller.may_administer && !next.may_administer) ||
-  (caller.may_back_up && !next.may_back_up) ||
-  caller.readable.some((span) => !covers(next.readable, span)) ||
-  caller.writable.some((span) => !covers(next.writable, span));
+/** @type {(before: Caller, next: Caller) => boolean} */
+const hasLost = (before, next) =>
+  (before.may_administer && !next.may_administer) ||
+  (before.may_back_up && !next.may_back_up) ||
+  before.readable.some((span) => !covers(next.readable, span)) ||
+  before.writable.some((span) => !covers(next.writable, span));
+
+function takeOver() {
+  const { author, message, draft } = handover;
+  const messages = [message];
+  handover = {};
+  if (draft && author && isOwn(author)) {
+    // The edit of a stored value contains that value.
+    if (may(draft.revision ? "readable" : "writable", draft.key)) page.restore(draft);
+    else messages.push("Your unsaved edit is gone, because you no longer have access to its key.");
+  }
+  if (messages.some(Boolean)) notice(messages.join(" ").trim(), true);
+}
 
 /** @param {import("./api.js").Refusal} refusal */
 function rejected(refusal) {
   if (login.state === "signed out") return;
   const message = token() || caller.user ? `Your login has ended: ${refusal.message}` : "";
   sessionStorage.removeItem(TOKEN);
-  if (login.state === "signed in") return restart(message, page.draft());
+  if (login.state === "signed in") return restart(message);
   handover.message = message || handover.message;
   signIn();
 }
@@ -185,7 +217,8 @@ async function signOut() {
   if ((page.draft() || isWriting()) && !(await confirmed(question))) return;
   const ended = String(token());
   sessionStorage.removeItem(TOKEN);
-  forget();
+  clearStorage();
+  clearAddress();
   wipe("This tab has dropped the login.");
   const options = {
     method: "DELETE",
@@ -197,7 +230,8 @@ async function signOut() {
     (error) => (error.status === 401 ? "cluster" : "unknown"),
   );
   // Without the node, a reload would replace the message with the browser's error.
-  (result === "unknown" ? wipe : restart)(SIGNED_OUT[result]);
+  if (result === "unknown") wipe(SIGNED_OUT.unknown);
+  else restart(SIGNED_OUT[result], null);
 }
 
 /** @param {Page} owner */
@@ -211,6 +245,9 @@ export function beginLogin(owner) {
     "beforeunload",
     (event) => login.state !== "ended" && (page.draft() || handover.draft || isWriting()) && event.preventDefault(),
   );
+  // The Back button can revive a document, also after another user has signed in.
+  addEventListener("pagehide", () => wipe(""));
+  addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
   // Browsers do not freeze a background tab that holds a lock, so its renewals continue.
   navigator.locks?.request("hstore-login", { mode: "shared" }, () => new Promise(() => {}));
 }

@@ -13,7 +13,7 @@ import { drawHealth } from "./health.js";
 import { keys, keysDraft, restoreKeysDraft } from "./keys.js";
 import { leases } from "./leases.js";
 import { load } from "./load.js";
-import { acceptCaller, beginLogin, caller, login } from "./login.js";
+import { acceptCaller, beginLogin, caller, claimAddress, login } from "./login.js";
 import { logs } from "./logs.js";
 import { drawNodes } from "./nodes.js";
 import { notice } from "./notice.js";
@@ -69,6 +69,7 @@ function drawSoon() {
 
 function go() {
   if (login.state !== "signed in") return;
+  claimAddress();
   const [name, ...rest] = location.hash.slice(1).split("/");
   const wanted = Object.hasOwn(VIEWS, name) ? name : "cluster";
   if (wanted !== view) {
@@ -86,7 +87,8 @@ function checkConditions() {
   if (login.state !== "signed in") return;
   const before = conditions;
   conditions = JSON.stringify([isLost(), cluster.state.health.level, cluster.state.quorum, caller]);
-  if (before && before !== conditions) refreshAll();
+  // A read that is still receiving data may finish without the events.
+  if (before && before !== conditions && !isLost()) refreshAll();
 }
 
 /** Adds the panel of a demo, if one serves this page. */

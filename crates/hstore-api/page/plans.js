@@ -16,7 +16,7 @@ import { describe, UnknownOutcome, write } from "./write.js";
 
 /**
  * `Operation` and `Plan` are the JSON of `/plans`. The page adds the state `unknown`, and `undoes`, the ID of another plan.
- * @typedef {{ kind: keyof typeof VERBS, keys: string[], prefix: boolean, to?: number, until?: number, except?: number[][], reverse?: number }} Operation
+ * @typedef {{ kind: keyof typeof VERBS, keys: string[], prefix: boolean, to?: number, until?: number, except?: number[][], reverse?: number, fingerprint?: number }} Operation
  * @typedef {{ created: number, updated: number, deleted: number, skipped: number }} Counts
  * @typedef {{ id: string, operation: Operation, state: string, planned: Counts, written: Counts, keys: { key_base64: string, action: string }[],
  *   skips: { reason: string, count: number, first_key_base64: string }[], notes: string[], error: { detail: string } | null,
@@ -101,8 +101,8 @@ const skipLines = ({ skips }) =>
 async function preview(operation, { file, signal }) {
   const line = progress("Comparing the keys…");
   const options = { signal, timeoutMs: LONG_MS };
-  const { kind, keys, reverse } = operation;
-  const path = `/plans/import?prefix=${inPath(decode(keys[0]))}&sync=${kind === "sync"}${reverse ? `&reverse=${reverse}` : ""}`;
+  const { kind, keys, reverse, fingerprint } = operation;
+  const path = `/plans/import?prefix=${inPath(decode(keys[0]))}&sync=${kind === "sync"}${reverse ? `&reverse=${reverse}&fingerprint=${fingerprint}` : ""}`;
   return (file ? get(path, { ...options, method: "POST", body: file }) : query("/plans", operation, options)).finally(
     line.end,
   );
@@ -134,7 +134,7 @@ export async function runPlan(operation, options = {}) {
     ),
     skipLines(plan),
     isDelete
-      ? "You can undo this until the history is compacted, except for locks and keys whose lease has ended or is not yours to use."
+      ? "This also releases any lock among the keys. You can undo it until the history is compacted, except for locks and keys whose lease has ended or is not yours to use."
       : "The node carries this out, even if you close the tab. You can undo it until the history is compacted.",
   ];
   const question = {
@@ -244,10 +244,12 @@ function progressLine(plan) {
 function banner(plan) {
   const { id, state, notes, error } = plan;
   // The banner of the plan that this one undoes stays until it is done.
-  const offer = plan.undoes ? null : plan.undo;
+  const offer = plan.undoes && state !== "done" ? null : plan.undo;
   const isRunning = state === "running" || state === "previewed";
   const buttons = [
-    offer && !isRunning && button("Undo", () => undo(offer.operation, id), { disabled: isLost() }),
+    offer &&
+      !isRunning &&
+      button(plan.undoes ? "Redo" : "Undo", () => undo(offer.operation, id), { disabled: isLost() }),
     state !== "previewed" && button(isRunning ? "Stop" : "Dismiss", () => dismiss(plan)),
   ];
   return [
@@ -299,7 +301,7 @@ export async function openPlans(rest) {
   drawPlans();
   polling.restart();
   if (!rest.startsWith(UNDO_LINK)) return;
-  history.replaceState(null, "", "#keys");
+  history.replaceState(history.state, "", "#keys");
   try {
     const link = JSON.parse(decodeURIComponent(rest.slice(UNDO_LINK.length)));
     if (link.cluster !== cluster.state.cluster.id) throw new Error("the link is for another cluster");

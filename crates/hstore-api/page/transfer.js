@@ -86,7 +86,12 @@ export function importFile() {
     },
   ];
   return prompt(
-    { title: "Import keys", text: "Choose a file from Export or hstore-cli export.", submit: "Preview", fields },
+    {
+      title: "Import keys",
+      text: "Choose a file from Export or hstore-cli export. Existing keys keep their TTLs, so one that expires is skipped unless its record has a TTL too.",
+      submit: "Preview",
+      fields,
+    },
     ({ file, prefix, kind }, _isOther, signal) =>
       runPlan({ kind: kind === "sync" ? "sync" : "import", keys: [encode(prefix)], prefix: true }, { file, signal }),
   );

@@ -7,7 +7,7 @@ import { $, each, h, put, say } from "./dom.js";
 import { caller } from "./login.js";
 import { notice } from "./notice.js";
 import { poller } from "./poll.js";
-import { decode, showRange } from "./ranges.js";
+import { decode, prefixRange, showRange } from "./ranges.js";
 import { advance, newSearch, REQUEST_KEYS } from "./search.js";
 import { prefixOf, toRange } from "./spans.js";
 import { bytesField, children, range } from "./store.js";
@@ -105,16 +105,25 @@ const prefixLoader = (prefix) => async (limit, signal) => {
   /** @type {Row[]} */
   const rows = [];
   const parentLength = prefix.lastIndexOf(0x2f) + 1;
-  for (let after; ;) {
+  /** @type {(key: Bytes, total: number, isPrefix: boolean) => void} */
+  const add = (key, total, isPrefix) => {
+    const label = () => show(key.length > parentLength ? key.subarray(parentLength) : key, LABEL_BYTES_MAX);
+    rows.push({ id: toBase64(key), label, total, load: isPrefix ? prefixLoader(key) : undefined });
+  };
+  for (let after; rows.length < limit;) {
     const { names, more } = await children(prefix, after, Math.min(limit - rows.length, REQUEST_ROWS_MAX), signal);
-    for (const name of names) {
-      const key = bytesField(name, "key");
-      const label = () => show(key.length > parentLength ? key.subarray(parentLength) : key, LABEL_BYTES_MAX);
-      rows.push({ id: toBase64(key), label, total: name.count, load: name.is_prefix ? prefixLoader(key) : undefined });
-      after = key;
-    }
-    if (!more || rows.length >= limit) return { rows, more };
+    for (const name of names) add((after = bytesField(name, "key")), name.count, name.is_prefix);
+    if (!more) return { rows, more };
   }
+  // The row that leads to the selected key is shown even if those before it are not loaded.
+  const key = decode(selected);
+  const end = key.indexOf(0x2f, prefix.length) + 1;
+  const name = key.subarray(0, end || key.length);
+  if (key.length && prefix.every((byte, at) => byte === key[at]) && !rows.some(({ id }) => id === toBase64(name))) {
+    const { total } = await range({ ...(end ? prefixRange(name) : { key: selected }), count_only: true }, signal);
+    if (total) add(name, total, end > 0);
+  }
+  return { rows, more: true };
 };
 
 /** @type {(keys: object) => Loader} */
@@ -168,12 +177,13 @@ function makeRow({ id, label, load }) {
 export function reveal(key) {
   selected = toBase64(key);
   $("tree").querySelector("[aria-current]")?.removeAttribute("aria-current");
-  $("tree").querySelector(`[data-key="key ${selected}"] > button`)?.setAttribute("aria-current", "true");
+  const row = $("tree").querySelector(`[data-key="key ${selected}"] > button`);
+  row?.setAttribute("aria-current", "true");
   const parents = [...key.keys()].filter((at) => key[at] === 0x2f).map((at) => key.subarray(0, at + 1));
   currentPrefix = textOf(parents.at(-1)) ?? "";
   const closed = parents.slice(0, REVEALED_DEPTH_MAX).map(toBase64).filter((id) => !expanded.has(id));
   for (const id of closed) expanded.set(id, PAGE_ROWS);
-  if (query.text || !closed.length) return;
+  if (query.text || row) return;
   drawn = "";
   refreshTree();
 }

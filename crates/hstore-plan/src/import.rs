@@ -23,7 +23,7 @@ const DIRECTORIES_MAX: usize = 16;
 pub enum ImportMode {
     /// An existing key is never written, even if it appears after the preview.
     Absent,
-    /// An existing key gets the value of the input, and keeps its lease.
+    /// Like `Sync`, but no key is deleted.
     Merge,
     /// The keys under this prefix become equal to the input, so the others are deleted.
     Sync(Bytes),
@@ -92,18 +92,16 @@ impl Import {
     fn merge<'a>(&'a self, client: &'a Client, base: Revision) -> Differences<'a> {
         let state = (self.input.pairs(), Cursor::new(client, &self.ranges, base));
         let changes = stream::try_unfold(state, move |(mut pairs, mut cursor)| async move {
-            let Some(mut new) = pairs.try_next().await? else {
+            let Some(new) = pairs.try_next().await? else {
                 return Ok(None);
             };
             let old = cursor.get(&new.key).await?;
-            new.lease = old.as_ref().map_or(0, |it| it.lease);
-            let change = Difference {
-                ttl: self.input.ttl(&new.key).filter(|_| old.is_none()),
-                ..Difference::new(new.key.clone(), old, Some(new))
-            };
+            let change = Difference::new(new.key.clone(), old, Some(new));
             Ok(Some((change, (pairs, cursor))))
         });
-        changes.try_filter(|it| ready(it.differs())).boxed()
+        changes
+            .try_filter_map(|it| ready(Ok(self.adjust(it, b""))))
+            .boxed()
     }
 
     /// Returns the change that removes a difference under `prefix`, unless none is needed.

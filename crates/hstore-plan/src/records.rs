@@ -119,7 +119,7 @@ pub fn read(
     Err(RecordError { line, problem })
 }
 
-const NOT_A_RECORD: &str = "a record must have a key and a value as strings, and nothing else";
+const NOT_A_RECORD: &str = "a record must have a key and a value as strings, may have `hstore_ttl` as a whole number, and nothing else";
 
 /// Visits the elements of an array one at a time, until the function returns false.
 struct Each<'a, F>(&'a mut F);

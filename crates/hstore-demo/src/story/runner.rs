@@ -364,9 +364,14 @@ impl StoryRunner<'_> {
         match audited {
             Ok(()) => GuaranteeResult {
                 description: format!(
-                    "{} lost: checked all {} writes acknowledged so far{}{new}",
+                    "{} lost: checked all {} writes acknowledged so far{}{}{new}",
                     counts.lost,
                     before.acknowledged,
+                    if counts.compacted > 0 {
+                        ", except those that were compacted"
+                    } else {
+                        ""
+                    },
                     if new.is_empty() { "" } else { "; " },
                 ),
                 held: counts.lost == 0 && new.is_empty(),

@@ -183,6 +183,27 @@ fn restricted_user_imports_an_export_and_is_denied_before_the_confirmation() {
 }
 
 #[test]
+fn import_skips_an_expiring_key_and_is_reversed_only_with_its_file() {
+    let world = World::new();
+    let node = world.start("n1", "");
+    node.cli("set k/leased old --ttl 600").ok();
+    let file = r#"[{"key":"k/leased","value":"permanent"},{"key":"k/new","value":""}]"#;
+    let undo = start(&node, "", "POST /plans/import", file)["undo"]["operation"].take();
+    assert_contains(
+        &finish(&node, "")["skips"].to_string(),
+        "ends with its lease",
+    );
+    assert_eq!(node.get("k/leased"), "old");
+
+    let (base, fingerprint) = (&undo["reverse"], &undo["fingerprint"]);
+    let request = format!("POST /plans/import?reverse={base}&fingerprint={fingerprint}");
+    let (_, problem) = call(&node, "", &request, &file.replace("new", "other"));
+    assert_contains(&problem.to_string(), "not the file that was imported");
+    start(&node, "", &request, file);
+    assert_eq!(finish(&node, "")["written"]["deleted"], 1);
+}
+
+#[test]
 fn move_reports_a_key_that_was_created_after_its_preview() {
     let world = World::new();
     let node = world.start("n1", "");

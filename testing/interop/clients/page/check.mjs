@@ -678,7 +678,7 @@ await check("a demo shows its diagram and its controls on the first screen", asy
     await fits(page);
     await page.screenshot({ path: `${OUT}/demo-${viewport.width}x${viewport.height}.png` });
     await menuOf(page, "n1").click();
-    same("the actions that would break the demo", await page.getByRole("menuitem", { name: /Remove|Demote|Stop/ }).count(), 0);
+    same("the actions that would break the demo", await page.getByRole("menuitem", { name: /Remove|Demote|Elect/ }).count(), 0);
     same("the Kill buttons", await page.getByText("Kill", { exact: true }).count(), 1);
     await close(page);
   }

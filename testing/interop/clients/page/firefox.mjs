@@ -31,7 +31,7 @@ export async function checkFirefox({ firefox, same, waitHealth, LAPTOP, OUT }) {
     await shows(page, "#key-card pre", "é");
     // Hiding the caret needs an inline style, which the page forbids.
     await page.screenshot({ path: `${OUT}/firefox.png`, caret: "initial" });
-    await click(page, "Undo");
+    await page.getByRole("button", { name: "Undo" }).first().click();
     await shows(page, DIALOG, "1 key to create");
     await click(page, "Undo");
     await shows(page, "#key-card", "deleted");

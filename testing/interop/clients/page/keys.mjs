@@ -44,6 +44,8 @@ async function rename(page, from, to) {
 
 /** Needs the 100,000 keys under many/. @type {(helpers: Record<string, any>, page: Page) => Promise<void>} */
 export async function checkLargeSearch({ nodes, ask, same }, page) {
+  await page.goto(`${nodes[0]}/#keys/${base64("many/007/007500")}`);
+  await shows(page, "#tree [aria-current]", "007500");
   await search(page, "many/099/0999");
   await shows(page, "#tree-status", "100 found in the first 100 keys");
   await search(page, "/0201");
@@ -229,7 +231,7 @@ export async function checkKeys(helpers) {
       await confirm(page, "2 keys to create", `revert twice/${from}/ twice/${to}/`);
     }
     await put("twice/a/1", "again");
-    await undo(page, "2 keys to create", "Undo the changes to twice/b/… and twice/c/…DismissDone");
+    await undo(page, "2 keys to create", "Undo the changes to twice/b/… and twice/c/…RedoDismissDone");
     await undo(page, "the other key of its move is skipped (twice/b/1)", "Done: 1 key created");
     same("the keys", (await read("twice/")).map(({ key, value }) => `${key}=${value}`), ["twice/a/1=again", "twice/a/2=2", "twice/b/1=1"]);
   });
@@ -279,7 +281,7 @@ export async function checkKeys(helpers) {
       [file.slice(0, -3), "line 3"],
       [file + file, "copy/binary is repeated"],
       ['[{"key":"a","flags":0,"value":"Yg=="}]', "nothing else"],
-      [file + JSON.stringify({ key: "ü", value: "x".repeat(1600000) }), /copy\/ü: .*(too large|exceeds)/],
+      [file + JSON.stringify({ key: "ü", value: "x".repeat(1600000) }), /copy\/ü: .*the limit is/],
     ]) {
       await upload(text);
       await shows(page, `${DIALOG} .bad`, error);

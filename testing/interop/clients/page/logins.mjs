@@ -81,9 +81,10 @@ export async function checkLogins(helpers) {
     addUser("rita", { "ledger/": "READWRITE", "notes/": "READWRITE" });
     put("ledger/total", "forty-two");
     const page = await signedIn("rita", `#keys/${base64("ledger/total")}`);
-    await shows(page, "#key-card pre", "forty-two");
+    await click(page, "Edit");
+    await page.getByLabel("New value").fill("forty-two, edited");
     asAdmin("auth/role/revoke", { role: "rita", ...range("ledger/") });
-    await shows(page, "#notice", "you have lost a permission");
+    await shows(page, "#notice", "you have lost a permission. Your unsaved edit is gone");
     await shows(page, "#key-card", "do not permit reading or writing");
     await lacks(page, "forty-two");
 
@@ -99,6 +100,27 @@ export async function checkLogins(helpers) {
     await shows(page, DIALOG, "You have signed out.");
     same("the token after the sign-out", whoami().code, "invalid_auth_token");
     await lacks(page, "unsaved", "notes/new", "rita");
+  });
+
+  await check("login: the Back button revives nothing of the previous user", async () => {
+    addUser("bea", { "diary/": "READ" });
+    addUser("ben", {});
+    put("diary/monday", "dear diary");
+    const page = await signedIn("bea", `#keys/${base64("diary/monday")}`);
+    await shows(page, "#key-card pre", "dear diary");
+    // Whether a browser caches a page is up to it, so the events are simulated.
+    await page.evaluate(() => dispatchEvent(new PageTransitionEvent("pagehide", { persisted: true })));
+    truth("a cached page has the value", !(await page.content()).includes("dear diary"));
+    await Promise.all([page.waitForEvent("load"), page.evaluate(() => dispatchEvent(new PageTransitionEvent("pageshow", { persisted: true })))]);
+    await shows(page, "#key-card pre", "dear diary");
+    await page.getByRole("link", { name: "Cluster" }).click();
+    await click(page, "Sign out");
+    await shows(page, DIALOG, "You have signed out.");
+    await submit(page, "ben", "ben");
+    await shows(page, "#user", "ben");
+    await page.goBack();
+    await shows(page, "#tree-status", "do not permit reading any keys");
+    await lacks(page, "diary/monday");
   });
 
   await check("login: an open tab renews its token", async () => {

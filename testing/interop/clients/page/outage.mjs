@@ -136,6 +136,16 @@ export async function checkOutage(helpers) {
     await shows(page, "#notice", "Updated");
   });
 
+  await check("outage: a large value is saved over a thin link", async () => {
+    const page = await open(browser, `${nodes[0]}/#keys/${base64("outage/large")}`);
+    await click(page, "Create key");
+    await page.getByLabel("New value").fill("x".repeat(200000));
+    const network = await page.context().newCDPSession(page);
+    await network.send("Network.emulateNetworkConditions", { offline: false, latency: 0, downloadThroughput: -1, uploadThroughput: 16000 });
+    await click(page, "Save");
+    await shows(page, "#notice", "Saved");
+  });
+
   await check("outage: a write without a reply is neither done nor refused", async () => {
     const page = await failing(`#keys/${base64("outage/unsent")}`);
     await page.route(/\/(write|kill)$/, (route) => route.abort());
@@ -209,10 +219,16 @@ export async function checkOutage(helpers) {
 
     const [{ via }, other] = [await status(), new URL(nodes[1]).host];
     await rename("outage/b/", "outage/c/");
+    // The node starts the plan, and dies before the page has heard of that.
+    await page.route("**/plans", (route) => route.abort());
+    await dropReply(page, "**/apply", "POST", async () => {
+      await eventually("some keys are moved", () => count("outage/c/"));
+      await fetch(`${nodes[0]}/cluster/nodes/${via}/kill`, { method: "POST" }).catch(() => {});
+    });
     await submit(page);
-    await shows(page, ".undo", /Running: [1-9]/);
-    await fetch(`${nodes[0]}/cluster/nodes/${via}/kill`, { method: "POST" }).catch(() => {});
     try {
+      await click(page, "Stop trying");
+      await page.unroute("**/plans");
       await shows(page, ".undo", "It is unknown how far");
       await page.screenshot({ path: `${OUT}/plan-without-node.png` });
       page.removeAllListeners("request");

@@ -58,13 +58,19 @@ pub(super) async fn import(mut ctx: RequestContext) -> HttpResult {
     })?;
     let charge = Charge::empty(budget(&ctx));
     let reader = caller.clone();
+    let expected = ctx.params.number("fingerprint");
+    if request.reverse.is_some() != expected.is_some() {
+        return Err(Problem::invalid("reverse and fingerprint go together"));
+    }
     let parsed = tokio::task::spawn_blocking(move || {
+        let fingerprint = upload::fingerprint(&file, expected)?;
         let input = upload::read(&file, &prefix, &charge)?;
         let import = Import::new(input, mode, |keys| reader.may_read(keys));
-        Ok::<_, Problem>((import, charge))
+        Ok::<_, Problem>((import, fingerprint, charge))
     });
     let stopping = |_canceled| Problem::new(ErrorCode::ShuttingDown, "the node is shutting down");
-    let (import, charge) = parsed.await.map_err(stopping)??;
+    let (import, fingerprint, charge) = parsed.await.map_err(stopping)??;
+    request.fingerprint = Some(fingerprint);
     let operation = request.reversed(Operation::Import(import))?;
     preview(&ctx, caller, &worker, request, operation, charge).await
 }

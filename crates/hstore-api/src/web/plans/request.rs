@@ -37,8 +37,9 @@ pub(super) struct PlanRequest {
     /// The first and the last revision of each span.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     except: Vec<[i64; 2]>,
+    /// Identifies the change that a revert undoes, or the file of an import.
     #[serde(skip_serializing_if = "Option::is_none")]
-    fingerprint: Option<u32>,
+    pub(super) fingerprint: Option<u32>,
     /// If set, the plan undoes the operation that was previewed at this revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reverse: Option<u64>,
@@ -72,7 +73,9 @@ impl PlanRequest {
     /// Returns the operation of a request that has no file.
     pub(super) fn operation(&self) -> Result<Operation, Problem> {
         let has_revisions = self.to.or(self.until).is_some() || self.fingerprint.is_some();
-        if self.kind != Kind::Revert && (has_revisions || !self.except.is_empty()) {
+        if !matches!(self.kind, Kind::Revert | Kind::Import | Kind::Sync)
+            && (has_revisions || !self.except.is_empty())
+        {
             return Err(Problem::invalid(
                 "only a revert has to, until, except and fingerprint",
             ));

@@ -28,6 +28,11 @@ const IMPORT: &[Param] = &[
         Kind::Number(1, i64::MAX),
         "Undo the import of this file that was previewed at this revision.",
     ),
+    Param::query(
+        "fingerprint",
+        Kind::Number(0, u32::MAX as i64),
+        "With `reverse`: the `fingerprint` of that import's operation.",
+    ),
 ];
 
 const EXPORT: &[Param] = &[

@@ -1,9 +1,10 @@
 //! Reads the file of an import.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use hstore_core::error::ErrorCode;
 use hstore_plan::{ImportMode, Input, records};
 use hstore_term::escape;
+use sha2::{Digest as _, Sha256};
 
 use crate::memory::Charge;
 use crate::pipeline::admit::budget::BufferedBody;
@@ -27,6 +28,16 @@ pub(super) fn mode(prefix: &Bytes, is_sync: bool) -> Result<ImportMode, Problem>
         ));
     }
     Ok(ImportMode::Sync(prefix.clone()))
+}
+
+/// Summarizes `file`. With another file, an undo would report success and leave imported keys.
+pub(super) fn fingerprint(file: &BufferedBody, expected: Option<i64>) -> Result<u32, Problem> {
+    let actual = Sha256::digest(file.bytes()).as_slice().get_u32();
+    if expected.is_some_and(|it| it != i64::from(actual)) {
+        let remedy = "Choose that file, or run the command of the undo.";
+        return Err(invalid("this is not the file that was imported", remedy));
+    }
+    Ok(actual)
 }
 
 /// Parses the records of `file`, and charges their memory. This takes too long for a runtime thread.
