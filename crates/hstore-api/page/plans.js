@@ -187,7 +187,9 @@ async function update(signal) {
   const next = [...plans.filter((plan) => !known.some(({ id }) => id === plan.id)), ...known.map(current)];
   const finished = next.filter((plan) => hasEnded(plan) && known.some((old) => old.id === plan.id && !hasEnded(old)));
   // After a skip, the undo may be needed again.
-  const undone = finished.flatMap(({ state, written, undoes }) => (state === "done" && !written.skipped && undoes) || []);
+  const undone = finished.flatMap(
+    ({ state, written, undoes }) => (state === "done" && !written.skipped && undoes) || [],
+  );
   store(next.filter(({ id }) => !undone.includes(id)));
   await Promise.all(undone.map(drop));
   for (const { id, state } of finished) if (state === "done") onDone.get(id)?.();

@@ -195,7 +195,8 @@ fn import_skips_an_expiring_key_and_is_reversed_only_with_its_file() {
     );
     assert_eq!(node.get("k/leased"), "old");
 
-    let (base, fingerprint) = (&undo["reverse"], &undo["fingerprint"]);
+    let base = &undo["reverse"];
+    let fingerprint = &undo["fingerprint"];
     let request = format!("POST /plans/import?reverse={base}&fingerprint={fingerprint}");
     let (_, problem) = call(&node, "", &request, &file.replace("new", "other"));
     assert_contains(&problem.to_string(), "not the file that was imported");

@@ -4,7 +4,7 @@ import { base64, click, DIALOG, shows } from "./keyboard.mjs";
 
 const { FIREFOX, TLS_NODE, TLS_PASSWORD } = process.env;
 
-export async function checkFirefox({ firefox, same, waitHealth, LAPTOP, OUT }) {
+export async function checkFirefox({ firefox, same, waitHealth, LAPTOP }) {
   // Debian's build has no patches for Playwright, so it is driven over WebDriver BiDi.
   // From version 1.65 on, Playwright needs a command that Firefox 153 lacks.
   const browser = await firefox.launch({ channel: "moz-firefox", executablePath: FIREFOX });
@@ -29,8 +29,6 @@ export async function checkFirefox({ firefox, same, waitHealth, LAPTOP, OUT }) {
     await shows(page, "#key-name", "firefox/b");
     await page.reload();
     await shows(page, "#key-card pre", "é");
-    // Hiding the caret needs an inline style, which the page forbids.
-    await page.screenshot({ path: `${OUT}/firefox.png`, caret: "initial" });
     await page.getByRole("button", { name: "Undo" }).first().click();
     await shows(page, DIALOG, "1 key to create");
     await click(page, "Undo");

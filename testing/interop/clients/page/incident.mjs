@@ -24,7 +24,7 @@ export async function checkIncident(helpers) {
       await capture(helpers, page, "incident");
       const day = page.waitForResponse(`**/nodes/${members[0].id}/past?span=day`);
       await page.getByLabel("Time span").press("ArrowDown");
-      same("the interval of another member's day", (await (await day).json()).interval_ms, 120000);
+      same("the interval of another member's day", (await json((await day).url())).interval_ms, 120000);
       await shows(page, "#charts .key", /^writes \d/);
       await activate(page, "Doctor", "link");
       await shows(page, "#view-doctor tr", "node_downn3 is down");

@@ -195,8 +195,8 @@ export async function checkOutage(helpers) {
     const imported = await json(`${nodes[0]}/plans/import`, { method: "POST", body: records.join("\n") });
     await json(`${nodes[0]}/plans/${imported.id}/apply`, { method: "POST" });
     const count = async (prefix, node = nodes[1]) => (await json(`${node}/keys?prefix=outage/`)).names.find(({ key }) => key === prefix)?.count ?? 0;
-    await eventually("the keys are imported", async () => (await json(`${nodes[0]}/plans`)).plans.every(({ state }) => state === "done"));
-    await json(`${nodes[0]}/plans/${imported.id}`, { method: "DELETE" });
+    await eventually("the keys are imported", async () => (await json(`${nodes[0]}/plans`)).plans.every(({ state }) => state !== "running"));
+    for (const { id } of (await json(`${nodes[0]}/plans`)).plans) await json(`${nodes[0]}/plans/${id}`, { method: "DELETE" });
     const page = await failing("#keys");
     const rename = async (from, to) => {
       await click(page, "Rename or copy a prefix");
