@@ -34,7 +34,7 @@ export class Refusal extends Error {
    * @param {string} code
    * @param {string} detail
    * @param {number} status The HTTP status, or 0 without a response.
-   * @param {string} outcome The `hstore-outcome` header, which says what has become of a write.
+   * @param {string} outcome The `hstore-outcome` header, which states the outcome of a write.
    */
   constructor(code, detail, status = 0, outcome = "unknown") {
     super(detail);

@@ -1,4 +1,4 @@
-//! One key in two states, and what a plan does with it.
+//! One key in two states, and a plan's action on it.
 
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ impl Difference {
         }
     }
 
-    /// Returns what a plan does with the key.
+    /// Returns the plan's action on the key.
     pub fn action(&self) -> Action {
         if self.skip.is_some() {
             Action::Skip
@@ -114,7 +114,7 @@ pub(crate) fn has_same_contents(a: Option<&KeyValue>, b: Option<&KeyValue>) -> b
     a.map(|it| (&it.value, it.lease)) == b.map(|it| (&it.value, it.lease))
 }
 
-/// What a plan does with a key.
+/// A plan's action on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Writes a key that does not exist.

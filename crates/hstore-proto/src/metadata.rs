@@ -27,7 +27,7 @@ pub const MEMBER: &str = "hstore-member";
 /// Error metadata: present if the usual explanation of the error code does not apply.
 pub const SPECIFIC: &str = "hstore-specific";
 
-/// The header of an HTTP error that says what has become of a write.
+/// The header of an HTTP error that states the outcome of a write.
 pub const OUTCOME: &str = "hstore-outcome";
 
 /// Snapshot request metadata: `hstore` or `etcd`, which overrides the node's `snapshot-format`.

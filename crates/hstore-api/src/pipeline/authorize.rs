@@ -180,7 +180,7 @@ pub(crate) async fn access_lost(
     headers: HeaderMap,
 ) -> Status {
     tokio::select! {
-        // A fixed order keeps simulations deterministic.
+        // A revocation has the more specific error.
         biased;
         error = revoked(&node, level, &connection.caller, &headers) => error,
         () = connection.sign_outs.ended(&headers) => TokenError::Invalid.status(),

@@ -130,7 +130,7 @@ impl From<DecodeError> for Problem {
     }
 }
 
-/// Tells a client what has become of a write, and when to repeat a request that was refused because
+/// Sets the outcome of a write, and the delay before a client repeats a request that was refused because
 /// of load. One second refills any user's request rate.
 pub(super) fn set_retry_headers(headers: &mut HeaderMap, code: ErrorCode) {
     headers.insert(metadata::OUTCOME, HeaderValue::from_static(outcome(code)));

@@ -1,5 +1,5 @@
 //! `GET /cluster/whoami`: the caller's identity, which a page cannot read from a certificate, and
-//! what it may do.
+//! its permissions.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
