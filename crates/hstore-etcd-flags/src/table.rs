@@ -65,7 +65,7 @@ pub(crate) const ROWS: &[Row] = &[
         "reads the members from DNS SRV records, instead of --initial-cluster"),
     row(Translated, "initial-cluster-token=NAME", "joining a cluster with another needs member add"),
     row(Translated, "force-new-cluster",
-        "runs hstore-server recover --yes first; ignored if the previous start had it too"),
+        "runs hstore-server recover --yes --accept-loss first; ignored if the previous start had it too"),
     row(Translated, "heartbeat-interval=MS election-timeout=MS",
         "Raft timing (default: 100 and 1000)"),
     row(Translated, "quota-backend-bytes=N",

@@ -1,29 +1,63 @@
 //! Reads the latest state in an archive, so that the restore of an earlier point does not undo
 //! later protections unnoticed.
 
+use std::sync::Arc;
+
 use futures::StreamExt as _;
+use hstore_core::auth::Auth;
 use hstore_core::command::Command;
 use hstore_core::error::CodedError;
 use hstore_core::error::IoContext as _;
 use hstore_core::id::ClusterId;
 use hstore_core::machine::Machine;
 use hstore_node::Replay;
-use hstore_runtime::bootstrap::DataDirBuilder;
 use hstore_storage::wal::LogEntry;
 
 use super::point::{replay_to_point, start_before};
-use super::{Archive, Plan, RestorePoint};
+use super::{Archive, Plan, RestorePoint, Restorer};
 use crate::catalog::Catalog;
 
+/// The end of an archive.
+pub(super) struct Latest {
+    pub(super) machine: Machine,
+    /// The cluster of that state, unless it is the one that is restored.
+    pub(super) successor: Option<ClusterId>,
+    /// The last users of the restored cluster, if a recovery has replaced it. That may have lost
+    /// changes, whereas a restore has asked about them.
+    pub(super) before_recovery: Option<Arc<Auth>>,
+}
+
 /// Returns the latest state, or `None` if its users and settings are known to be those at the point.
-/// Uses the builder's directory for a replay, and leaves it empty.
+/// Uses the restorer's directory for a replay, and leaves it empty.
 pub(super) async fn read(
     archive: &Archive,
     plan: Plan<'_>,
-    builder: &DataDirBuilder,
-    cluster: ClusterId,
-) -> Result<Option<Machine>, CodedError> {
+    restorer: Restorer<'_>,
+) -> Result<Option<Latest>, CodedError> {
+    let own = plan.catalog.cluster();
     let source = last_successor(archive, plan.catalog).cluster();
+    let Some(machine) = read_end(archive, plan, source, restorer).await? else {
+        return Ok(None);
+    };
+    let mut before_recovery = None;
+    if restorer.users.is_none() && machine.topology().has_replaced(own) {
+        let end = read_end(archive, plan, own, restorer).await?;
+        before_recovery = end.map(|it| Arc::clone(it.auth()));
+    }
+    Ok(Some(Latest {
+        machine,
+        successor: Some(source).filter(|it| *it != own),
+        before_recovery,
+    }))
+}
+
+/// Like [`read`], for the last state of the cluster `source`.
+async fn read_end(
+    archive: &Archive,
+    plan: Plan<'_>,
+    source: ClusterId,
+    restorer: Restorer<'_>,
+) -> Result<Option<Machine>, CodedError> {
     let is_same_cluster = source == plan.catalog.cluster();
     if is_same_cluster && plan.point == RestorePoint::Latest {
         return Ok(None);
@@ -34,7 +68,8 @@ pub(super) async fn read(
         return Ok(None);
     }
     // Only a replay shows which commands were refused. Its store is closed before it is removed.
-    let replayed = replay_to_point(archive, latest, &builder.data, cluster).await;
+    let builder = restorer.builder;
+    let replayed = replay_to_point(archive, latest, &builder.data, restorer.cluster()).await;
     let machine = replayed.map(|(chain, _)| chain.replay.store().machine());
     builder.clear().io_context(builder.data.display())?;
     machine.map(Some)

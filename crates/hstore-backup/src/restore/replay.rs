@@ -103,7 +103,7 @@ impl Restorer<'_> {
         // one that concerns the point itself matters more.
         let latest = match self.users {
             Some(UserChoice::Then) => Ok(None),
-            _ => latest::read(archive, plan, self.builder, self.cluster()).await,
+            _ => latest::read(archive, plan, self).await,
         };
         let data = &self.builder.data;
         let (chain, written_us) = replay_to_point(archive, plan, data, self.cluster()).await?;
@@ -111,10 +111,10 @@ impl Restorer<'_> {
         let mut later_settings = Vec::new();
         if let Some(latest) = latest.map_err(|error| users::unknown_error(plan.point, &error))? {
             if self.users.is_none() {
-                users::check_equal(plan.point, machine.auth(), latest.auth())?;
+                users::check_equal(plan.point, machine.auth(), &latest)?;
             }
-            machine.replace_auth(Arc::clone(latest.auth()));
-            later_settings = keep_protections(&mut machine, latest.options());
+            machine.replace_auth(Arc::clone(latest.machine.auth()));
+            later_settings = keep_protections(&mut machine, latest.machine.options());
         }
         let later = [plan.catalog, latest::last_successor(archive, plan.catalog)];
         let ends = later.into_iter().filter_map(|it| it.ranges().pop());
@@ -130,7 +130,7 @@ impl Restorer<'_> {
         })
     }
 
-    fn cluster(self) -> ClusterId {
+    pub(super) fn cluster(self) -> ClusterId {
         self.builder.initial_cluster(LogIndex(1)).cluster_id
     }
 

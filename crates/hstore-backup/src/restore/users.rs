@@ -12,6 +12,7 @@ use hstore_core::key::KeyRange;
 use hstore_term::escape;
 
 use super::RestorePoint;
+use super::latest::Latest;
 
 /// The most differences that an error lists.
 const LISTED_MAX: usize = 100;
@@ -39,25 +40,44 @@ pub(super) fn unknown_error(point: RestorePoint, error: &CodedError) -> CodedErr
 pub(super) fn check_equal(
     point: RestorePoint,
     then: &Auth,
-    latest: &Auth,
+    latest: &Latest,
 ) -> Result<(), CodedError> {
-    let differences = differences(then, latest);
-    if differences.is_empty() {
+    let mut lines = differences(then, latest.machine.auth());
+    let earlier = latest.before_recovery.iter();
+    let mut undone: Vec<_> = earlier.flat_map(|it| differences(then, it)).collect();
+    let kept: BTreeSet<_> = lines.iter().collect();
+    undone.retain(|line| !kept.contains(line));
+    let mut hint = match latest.successor {
+        None => {
+            "pass --users latest to keep these changes, or --users then to undo them, as after \
+                 an intrusion"
+                .to_owned()
+        }
+        Some(id) => format!(
+            "pass --users latest for the users of cluster {id}, which has replaced this one, or \
+             --users then for those at the point"
+        ),
+    };
+    if !undone.is_empty() {
+        hint += "; neither keeps a change that the successor lacks, so repeat it afterward";
+    }
+    let undone = undone
+        .into_iter()
+        .map(|it| it + ", but not in the successor");
+    lines.splice(..0, undone);
+    if lines.is_empty() {
         return Ok(());
     }
-    let mut lines: Vec<_> = differences.iter().take(LISTED_MAX).cloned().collect();
-    if differences.len() > LISTED_MAX {
-        lines.push(format!("and {} more", differences.len() - LISTED_MAX));
+    if lines.len() > LISTED_MAX {
+        let rest = lines.split_off(LISTED_MAX);
+        lines.push(format!("and {} more", rest.len()));
     }
-    Err(coded_error!(
+    let lines = lines.join("\n  ");
+    let error = coded_error!(
         InvalidArgument,
-        "users or roles changed after {point}:\n  {}",
-        lines.join("\n  ")
-    )
-    .hint(
-        "pass --users latest to keep these changes, or --users then to undo them, as after an \
-         intrusion",
-    ))
+        "users or roles changed after {point}:\n  {lines}"
+    );
+    Err(error.hint(hint))
 }
 
 /// Describes the changes from `then` to `latest`, one per line.

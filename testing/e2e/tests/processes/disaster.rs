@@ -132,6 +132,73 @@ fn crashed_survivor_keeps_its_log_fences_old_members_and_grows_again() {
 }
 
 #[test]
+fn survivor_yields_to_a_running_member_that_would_lose_less() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    nodes[2].stop();
+    nodes[0].cli("--timeout 40s set k v").ok();
+    nodes[1].cli("get k").ok();
+    nodes[0].kill();
+    wait_for("n2 has noticed the loss", || {
+        let refusal = dry_run(&world, "n3")["refusal"].to_string();
+        !refusal.contains("still has a quorum")
+    });
+    recover(&world, "n3").failed(4, "restores a quorum with n2");
+    // Without its log, n3 could not vote.
+    let damaged = "recover --data data-n3 --yes --discard-damaged";
+    let log = files_under(&world.data("n3").join("wal"));
+    let log = log
+        .iter()
+        .filter(|it| it.extension().is_some_and(|it| it == "wal"));
+    log.for_each(|it| fs::remove_file(it).unwrap());
+    world
+        .server(damaged)
+        .failed(4, "n2 has acknowledged writes");
+    let accepted = world.server(format!("{damaged} --accept-loss"));
+    accepted.stderr_has("n2 has acknowledged writes");
+    accepted.ok();
+}
+
+#[test]
+fn survivor_yields_to_a_newer_backup_and_a_restore_names_the_lost_deletion() {
+    let world = World::new();
+    let mut nodes = world.cluster(3, "");
+    enable_backup(&world, &nodes[0]);
+    nodes[0].cli_with_input("user add leaver", "pw\n").ok();
+    let good = nodes[2].put("k", "good");
+    let last = nodes[2].put("k", "bad");
+    nodes[2].stop();
+    await_archived(&world, last);
+    nodes[0].cli("--timeout 40s user delete leaver").ok();
+    // The deletion makes no revision.
+    let restore = format!("restore archive --name r1 --data data-r1 --to-revision {good}");
+    wait_for("the deletion is archived", || {
+        let output = world.server(&restore[..]);
+        let _absent = fs::remove_dir_all(world.data("r1"));
+        output.stderr.contains("user leaver was deleted")
+    });
+    nodes.iter_mut().for_each(Node::kill);
+    recover(&world, "n3").failed(4, "the backup is newer than this node");
+    fs::rename(world.path("archive"), world.path("unmounted")).unwrap();
+    recover(&world, "n3").failed(1, "cannot tell whether the backup is newer");
+    fs::rename(world.path("unmounted"), world.path("archive")).unwrap();
+
+    world
+        .server("recover --data data-n3 --yes --accept-loss")
+        .ok();
+    nodes[2].restart();
+    wait_for("the successor has replaced the cluster", || {
+        let listed = world.server("backup list archive --json").json();
+        let mut clusters = listed["clusters"].as_array().unwrap().iter();
+        clusters.any(|it| it["replaced_by"].is_string())
+    });
+    nodes[2].kill();
+    let refused = world.server(&restore[..]);
+    refused.failed(2, "user leaver was deleted, but not in the successor");
+    world.server(format!("{restore} --users then")).ok();
+}
+
+#[test]
 fn snapshot_log_and_store_replace_each_other() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");

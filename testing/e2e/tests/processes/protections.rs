@@ -96,9 +96,9 @@ fn restored_cluster_lacks_its_backup_until_someone_decides() {
 #[test]
 fn recovered_cluster_continues_its_backup() {
     let world = World::new();
-    let location = world.path("backup").display().to_string();
+    let location = world.path("archive").display().to_string();
     let mut nodes = world.cluster(2, "");
-    nodes[0].cli(format!("config set backup {location}")).ok();
+    enable_backup(&world, &nodes[0]);
     nodes.iter_mut().for_each(Node::kill);
     world
         .server("recover --data data-n1 --yes --assume-down")

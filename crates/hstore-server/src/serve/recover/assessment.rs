@@ -6,33 +6,45 @@ use hstore_term::{CommandError, command_error, output};
 use serde_json::{Value, json};
 
 use super::survivor::Survivor;
+use super::{Recover, backup};
 use crate::serve::{OldCluster, Presence};
 
 /// A survivor and the state of its cluster.
 pub(super) struct Assessment<'a> {
     survivor: &'a Survivor,
     old: OldCluster,
-    assume_down: bool,
+    /// The result of the comparison with the backup.
+    backup: Result<(), CommandError>,
+    args: &'a Recover,
 }
 
 impl<'a> Assessment<'a> {
     pub(super) async fn new(
         survivor: &'a Survivor,
-        assume_down: bool,
+        args: &'a Recover,
     ) -> Result<Assessment<'a>, CommandError> {
         let own = &survivor.identity;
         let membership = &survivor.membership;
         let machine = survivor.store().machine();
         Ok(Assessment {
+            backup: backup::check(survivor).await,
             old: OldCluster::probe(&survivor.data, own, membership, machine.trust()).await?,
             survivor,
-            assume_down,
+            args,
         })
     }
 
-    /// Fails if the old cluster has, or may have, a quorum, or if its successor is running. A
-    /// learner also yields to a running member with newer data.
+    /// Fails if the survivor must not be recovered.
     pub(super) fn check(&self) -> Result<(), CommandError> {
+        self.check_alone()?;
+        if self.args.accept_loss {
+            return Ok(());
+        }
+        self.check_newest()
+    }
+
+    /// Fails if the old cluster has, or may have, a quorum, or if its successor is running.
+    fn check_alone(&self) -> Result<(), CommandError> {
         let Survivor {
             identity,
             membership,
@@ -70,23 +82,39 @@ impl<'a> Assessment<'a> {
                 output::path(&self.survivor.data)
             )));
         }
-        if let Some(name) = self
-            .newer_member()
-            .filter(|_| !membership.is_voter(identity.node))
+        Ok(())
+    }
+
+    /// Fails if another way back would lose less.
+    fn check_newest(&self) -> Result<(), CommandError> {
+        let own = self.survivor.identity.node;
+        let is_up = |node| node == own || self.old.members.get(&node) == Some(&Presence::Running);
+        let running = self.names(Presence::Running);
+        if self.survivor.keeps_vote
+            && !running.is_empty()
+            && is_quorum(&self.survivor.membership, is_up)
+            && !is_quorum(&self.survivor.membership, |node| node == own)
         {
             return Err(command_error!(
                 Conflict,
-                "{name} has acknowledged writes that this learner lacks, so nothing was changed"
+                "starting this node restores a quorum with {running}, and loses nothing"
             )
-            .hint("recover that member instead, or stop it to give up those writes"));
+            .hint("start it, or pass --accept-loss"));
         }
-        Ok(())
+        if let Some(name) = self.newer_member() {
+            return Err(command_error!(
+                Conflict,
+                "{name} has acknowledged writes that this node lacks"
+            )
+            .hint("stop and recover that member instead, or pass --accept-loss"));
+        }
+        self.backup.clone()
     }
 
     fn may_run(&self, node: NodeId) -> bool {
         match self.old.members.get(&node) {
             Some(Presence::Running) => true,
-            Some(Presence::Unidentified) => !self.assume_down,
+            Some(Presence::Unidentified) => !self.args.assume_down,
             Some(Presence::Down) | None => false,
         }
     }
@@ -124,21 +152,12 @@ impl<'a> Assessment<'a> {
             ));
         }
         let running = self.names(Presence::Running);
-        let is_up = |node| node == own || self.old.members.get(&node) == Some(&Presence::Running);
-        if self.check().is_ok() && !running.is_empty() {
-            warnings.push(
-                if self.survivor.keeps_vote && is_quorum(membership, is_up) {
-                    format!(
-                        "starting this node restores a quorum with {running}, and loses nothing"
-                    )
-                } else if let Some(name) = self.newer_member() {
-                    format!(
-                        "{name} has acknowledged writes that this node lacks; recover it instead"
-                    )
-                } else {
-                    format!("newer data may be on {running}; stop and compare with --dry-run")
-                },
-            );
+        match (self.check(), self.check_newest()) {
+            (Ok(()), Err(accepted)) => warnings.push(accepted.message().to_owned()),
+            (Ok(()), Ok(())) if !running.is_empty() => warnings.push(format!(
+                "newer data may be on {running}; stop and compare with --dry-run"
+            )),
+            _ => {}
         }
         warnings
     }

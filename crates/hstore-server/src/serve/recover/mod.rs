@@ -7,6 +7,7 @@
 //! the time it takes to write the snapshot.
 
 mod assessment;
+mod backup;
 mod identity;
 mod losses;
 mod options;
@@ -91,6 +92,7 @@ pub(crate) async fn force_new_cluster(data: &Path, is_set: bool) -> Result<(), C
             bump_revision: None,
             fallback_bump: Some(FORCED_BUMP),
             assume_down: false,
+            accept_loss: true,
             discard_damaged: false,
         };
         if recover(data, &args, Output::Table).await?.is_some() {
@@ -131,7 +133,7 @@ async fn recover(
         // This is a restored or recovered one-node cluster that has never elected a leader.
         return Ok(None);
     }
-    let mut assessment = Assessment::new(&survivor, args.assume_down).await?;
+    let mut assessment = Assessment::new(&survivor, args).await?;
     assessment.check()?;
     let newest = survivor.store().with_machine(Newest::of);
     let by_clock = || newest.bump(survivor.store().revision());
@@ -142,7 +144,7 @@ async fn recover(
     }
     if !args.yes {
         confirm(&survivor)?;
-        assessment = Assessment::new(&survivor, args.assume_down).await?;
+        assessment = Assessment::new(&survivor, args).await?;
         assessment.check()?;
     }
     let details = assessment.json();
@@ -154,7 +156,7 @@ async fn recover(
 async fn dry_run(data: &Path, args: &Recover, output: Output) -> Result<Exit, CommandError> {
     let _lock = lock_without_writing(data)?;
     let survivor = read(data, args)?;
-    let assessment = Assessment::new(&survivor, args.assume_down).await?;
+    let assessment = Assessment::new(&survivor, args).await?;
     if output.is_json() {
         let mut details = assessment.json();
         details["result"] = "dry_run".into();

@@ -36,6 +36,9 @@ pub(crate) struct Recover {
     /// as behind a proxy.
     #[arg(long)]
     pub(crate) assume_down: bool,
+    /// Recover even if a running member or the backup has newer data, or the backup is unreadable.
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
     /// If damaged files have lost data, save the rest and list the losses instead of failing.
     #[arg(long)]
     pub(crate) discard_damaged: bool,
