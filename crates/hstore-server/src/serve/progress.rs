@@ -73,9 +73,7 @@ impl Progress {
 
     pub(crate) fn ready(self, banner: &Banner) {
         let mut banner = banner.clone();
-        banner
-            .token
-            .take_if(|_| self != Progress::Pipe && is_stdout_logged());
+        banner.token.take_if(|_| !self.shows_token());
         match self {
             Progress::Pipe => send(&Report::Ready(Box::new(banner))),
             Progress::Terminal if output::is_logged() => banner.log(),
@@ -83,6 +81,15 @@ impl Progress {
             Progress::Json => output::print_line(
                 serde_json::to_string(&banner).expect("the banner serializes to JSON"),
             ),
+        }
+    }
+
+    /// Returns whether the reader of the banner wants the token. Redirected text often ends in a log.
+    fn shows_token(self) -> bool {
+        match self {
+            Progress::Pipe => true,
+            Progress::Terminal => std::io::stdout().is_terminal(),
+            Progress::Json => !is_stdout_logged(),
         }
     }
 

@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use hstore_harness::world::{
-    Host, Network, Process, assert_contains, require, server_binary, until,
-};
+use hstore_harness::world::{Host, Network, assert_contains, require, server_binary, until};
 
 use crate::bootstrap::await_voters;
 
@@ -15,12 +13,10 @@ const VALUE: &str = "private-value";
 /// Text that only an unencrypted connection shows: data, and the client and peer prefaces.
 const PLAINTEXT: [&str; 4] = [KEY, VALUE, "PRI * HTTP/2.0", "hstpeer"];
 
-/// Returns the join token in a node's banner.
-pub(crate) fn token_of(node: &mut Process) -> String {
-    node.await_output(" hstore-server join\n");
-    let output = node.output();
-    let (_, rest) = output.split_once("HSTORE_TOKEN=").unwrap();
-    rest.split_whitespace().next().unwrap().to_owned()
+/// Creates a join token on the only node of a host.
+pub(crate) fn token_of(host: &Host) -> String {
+    let created = host.server("token create --json").json();
+    created["token"].as_str().unwrap().to_owned()
 }
 
 #[track_caller]
@@ -38,8 +34,8 @@ fn files_with(host: &Host, text: &str) -> String {
 fn three_commands_give_an_encrypted_cluster_that_survives_any_kill() {
     let (network, hosts) = require!(Network::with_hosts::<3>());
     let capture = network.capture();
-    let mut founder = hosts[0].start(START);
-    let token = token_of(&mut founder);
+    let founder = hosts[0].start(START);
+    let token = token_of(&hosts[0]);
     let join = format!("join --token {token}");
     let mut nodes = [founder, hosts[1].start(&*join), hosts[2].start(&*join)];
 
@@ -63,11 +59,8 @@ fn three_commands_give_an_encrypted_cluster_that_survives_any_kill() {
     for text in PLAINTEXT.into_iter().chain([&*token]) {
         assert!(!packets.contains(text), "{text} crossed the network");
     }
-    // The founder's output has the token once, in its first banner.
-    let output = fs::read_to_string(hosts[0].world.path("node.log")).unwrap();
-    assert_eq!(output.matches(&token).count(), 1);
     let files = hosts.each_ref().map(|host| files_with(host, &token));
-    assert_eq!(files, ["./node.log\n", "", ""]);
+    assert_eq!(files, ["", "", ""]);
 }
 
 /// This is also the control for the capture in the previous test.
@@ -136,10 +129,12 @@ fn node_is_not_advertised_on_other_interfaces_or_with_no_mdns() {
 fn wrong_expired_and_missing_tokens_are_explained() {
     let (_network, [a, b]) = require!(Network::with_hosts());
     // Of two earlier clusters, only the second had the address of the current one.
-    let absent = token_of(&mut a.start(format!("{START}:7000 --data first")));
-    let foreign = token_of(&mut a.start(format!("{START}:2379 --data second")));
-    let mut founder = a.start(format!("{START}:2379 --data current"));
-    let valid = token_of(&mut founder);
+    let [absent, foreign] = ["7000 --data first", "2379 --data second"].map(|flags| {
+        let _founder = a.start(format!("{START}:{flags}"));
+        token_of(&a)
+    });
+    let _founder = a.start(format!("{START}:2379 --data current"));
+    let valid = token_of(&a);
     let create = |ttl: &str| {
         let created = a.server(format!("--output json token create --ttl {ttl}"));
         let created = created.json();
@@ -210,7 +205,7 @@ fn wrong_expired_and_missing_certificates_are_explained() {
 fn node_joins_after_the_founder_is_lost() {
     let (_network, [a, b, c, d]) = require!(Network::with_hosts());
     let mut founder = a.start(START);
-    let join = format!("join --token {}", token_of(&mut founder));
+    let join = format!("join --token {}", token_of(&a));
     let _nodes = [b.start(&*join), c.start(&*join)];
     await_cluster(&a, 3);
     a.cli(&["set", KEY, VALUE]).ok();

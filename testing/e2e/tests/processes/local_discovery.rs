@@ -85,8 +85,8 @@ fn hosts_that_share_a_home_directory_see_only_their_own_nodes() {
 #[test]
 fn doctor_asks_the_peers_of_a_hung_or_dead_node() {
     let (_network, [a, b, c]) = require!(Network::with_hosts());
-    let mut founder = a.start(format!("{START} --name first"));
-    let join = format!("join --token {}", token_of(&mut founder));
+    let founder = a.start(format!("{START} --name first"));
+    let join = format!("join --token {}", token_of(&a));
     let others = [b.start(&*join), c.start(&*join)];
     let registry = Registry::at(a.world.path("runtime"));
     wait_for("the peers are recorded", || {

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use hstore_harness::world::*;
 
-use crate::hosts::{START, token_of};
+use crate::hosts::START;
 
 const PASSWORD: &str = "hunter2-password";
 
@@ -126,8 +126,9 @@ fn password_crosses_the_network_in_plaintext_only_to_an_http_address() {
 #[test]
 fn join_token_does_not_stay_in_the_arguments() {
     let world = World::new();
-    let mut founder = world.start("n1", "--tls");
-    let token = token_of(&mut founder.process);
+    let _founder = world.start("n1", "--tls");
+    let created = world.server("token create --json").json();
+    let token = created["token"].as_str().unwrap().to_owned();
     let _second = world.launch("n2", format!("join --token {token}")).ready();
     let flags = "--name n3 --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data n3 --detach";
     world.server(format!("join --token={token} {flags}")).ok();

@@ -26,8 +26,8 @@ fn losing_any_of_three_sites_loses_no_acknowledged_write() {
     let (mut network, hosts) = require!(Network::with_hosts());
     let [a, b, c, d, e] = &hosts;
     let sites: [&[&Host]; 3] = [&[a, b], &[c, d], &[e]];
-    let mut founder = start(a, START);
-    let join = format!("join --token {}", token_of(&mut founder));
+    let _founder = start(a, START);
+    let join = format!("join --token {}", token_of(a));
     let _nodes = [b, c, d, e].map(|host| start(host, &join));
     require!(network.split_into_sites(&sites, ROUND_TRIP));
     a.server("config set leader-priority a=10,e=0").ok();
@@ -52,8 +52,8 @@ fn losing_any_of_three_sites_loses_no_acknowledged_write() {
 fn leader_behind_a_wrong_mtu_gives_way_and_doctor_names_its_links() {
     let (network, hosts) = require!(Network::with_hosts());
     let [a, b, c] = &hosts;
-    let mut founder = start(a, START);
-    let join = format!("join --token {}", token_of(&mut founder));
+    let _founder = start(a, START);
+    let join = format!("join --token {}", token_of(a));
     let _nodes = [b, c].map(|host| start(host, &join));
     a.server("config set leader-priority a=10").ok();
     await_roles(a, "a:leader b:follower c:follower");
@@ -82,8 +82,8 @@ fn leader_behind_a_wrong_mtu_gives_way_and_doctor_names_its_links() {
 fn replica_site_takes_over_and_hands_back() {
     let (mut network, hosts) = require!(Network::with_hosts());
     let [a, b, c, d, e] = &hosts;
-    let mut founder = start(a, START);
-    let join = format!("join --token {}", token_of(&mut founder));
+    let founder = start(a, START);
+    let join = format!("join --token {}", token_of(a));
     let join_replica = format!("{join} --replica");
     let mut voters = [founder, start(b, &join), start(c, &join)];
     let [newer, older] = [d, e].map(|host| start(host, &join_replica));

@@ -90,14 +90,37 @@ fn bootstrap_with_tls_does_not_join_a_plaintext_cluster() {
 }
 
 #[test]
-fn supervised_node_prints_no_token() {
+fn only_a_terminal_and_unsupervised_json_get_the_first_token() {
+    for (flags, journal, has_token) in [
+        ("", None, false),
+        ("--json", None, true),
+        ("--json", Some("8:1"), false),
+    ] {
+        let world = World::new();
+        let mut command = world.command(server_binary(), "");
+        command.envs(journal.map(|it| ("JOURNAL_STREAM", it)));
+        let args = format!("start --tls {flags}");
+        let mut node = world.launch_with("n1", command, args);
+        let end = if flags.is_empty() {
+            "add a node"
+        } else {
+            "}\n"
+        };
+        node.process.await_output(end);
+        node.stop();
+        assert_eq!(node.output().contains("hstjoin1"), has_token, "{flags}");
+    }
+
     let world = World::new();
-    let mut command = world.command(server_binary(), "");
-    command.env("JOURNAL_STREAM", "8:1");
-    let mut node = world.launch_with("n1", command, "start --tls").ready();
-    node.stop();
-    assert_contains(&node.output(), "hstore-server token create");
-    assert!(!node.output().contains("hstjoin1"));
+    let hstore_links::Addresses { client, peer, .. } = world.addresses("n1");
+    let start = format!("start --tls --no-mdns --listen {client} --peer-listen {peer}");
+    let (mut screen, _keyboard) = world.terminal_of(&server_binary(), &start);
+    screen.await_output(" hstore-server join\r\n");
+    let output = screen.output();
+    let (_, rest) = output.split_once("HSTORE_TOKEN=").unwrap();
+    let token = rest.split_whitespace().next().unwrap();
+    let _joined = world.launch("n2", format!("join --token {token}")).ready();
+    world.server("stop --all").ok();
 }
 
 #[test]
