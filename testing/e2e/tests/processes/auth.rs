@@ -271,6 +271,29 @@ fn join_requires_root_and_new_node_enforces_permissions() {
 }
 
 #[test]
+fn token_admits_a_node_that_was_refused_without_one() {
+    let world = World::new();
+    let first = world.start("n1", "");
+    enable_auth(&first);
+    let (exit, _output) = world
+        .launch("n2", format!("join {}", first.address()))
+        .wait_exit();
+    assert_eq!(exit, 6);
+    let as_root = |args| {
+        world.run(&mut as_user(
+            world.command(server_binary(), args),
+            "root:toor",
+        ))
+    };
+    as_root("tls enable").ok();
+    as_root("tls require").ok();
+    let created = as_root("token create --json").json();
+    world.file("token", created["token"].as_str().unwrap().as_bytes());
+    let second = world.launch("n2", "join --token-file token").ready();
+    assert_contains(&second.output(), "(joined)");
+}
+
+#[test]
 fn lagging_follower_admits_a_watch_that_was_just_permitted() {
     let world = World::new();
     let runtime = Runtime::new().unwrap();

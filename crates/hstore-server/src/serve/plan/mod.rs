@@ -128,8 +128,11 @@ impl Planner<'_> {
             let identity = data_dir::read_identity(&location.data);
             let is_empty =
                 identity.is_ok_and(|own| own.is_none_or(|own| own.stage == Stage::Unassigned));
+            // An earlier attempt without a token would be refused again.
+            let has_unused_token =
+                self.join.token.is_some() && matches!(certificates::load(&location.data), Ok(None));
             *self.mode == StartMode::Start && !settings.is_replica
-                || record.joining.is_some()
+                || record.joining.is_some() && !has_unused_token
                 || !is_empty
         };
         if let Some(record) = location.record.clone().filter(is_resumable) {
