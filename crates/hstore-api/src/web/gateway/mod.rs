@@ -19,6 +19,7 @@ mod splitter;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod write;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -20,7 +20,6 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::json;
 use crate::framing::holding;
 use crate::methods::decoded_bytes;
 use crate::pipeline::admit::response::ListCost;
@@ -174,8 +173,11 @@ async fn write(
 ) -> Result<Bytes, Status> {
     let is_large = message.len() > LARGE_BYTES;
     let write = move || {
-        let mut text = prefix.as_bytes().to_vec();
-        json::write(&kind, message, &mut text)?;
+        let mut text = Vec::with_capacity(2 * message.len());
+        text.extend_from_slice(prefix.as_bytes());
+        super::write::message(&kind, &message, &mut text).ok_or_else(|| {
+            status::failure(ErrorCode::Internal, "cannot encode the response as JSON")
+        })?;
         text.extend_from_slice(suffix.as_bytes());
         Ok(Bytes::from(text))
     };
