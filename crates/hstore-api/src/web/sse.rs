@@ -6,6 +6,7 @@
 //! - An idle stream sends comments as heartbeats, so both ends can detect a dead connection.
 //! - The response ends when the node stops.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,6 @@ use hstore_node::Node;
 use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::HeaderValue;
-use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
@@ -30,6 +30,9 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long to wait for final events after the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Events that are ready share a frame until it has this size.
+const FRAME_BYTES: usize = 16 * 1024;
+
 /// The browser's reconnection delay.
 const RETRY_MS: u32 = 1000;
 
@@ -39,26 +42,20 @@ pub(super) struct Event {
     pub(super) name: &'static str,
     /// The ID from which a reconnecting client resumes.
     pub(super) id: Option<i64>,
-    /// The payload. If it is null, a browser records the ID without dispatching an event.
-    pub(super) data: Value,
+    /// The payload as compact JSON. Without one, a browser records the ID and dispatches no event.
+    pub(super) data: Option<String>,
 }
 
 impl Event {
-    fn encode(&self) -> Bytes {
-        let mut text = format!("event: {}\n", self.name);
+    fn write(&self, text: &mut String) {
+        text.extend(["event: ", self.name, "\n"]);
         if let Some(id) = self.id {
-            text.push_str("id: ");
-            text.push_str(&id.to_string());
-            text.push('\n');
+            writeln!(text, "id: {id}").expect("a string can grow");
         }
-        if !self.data.is_null() {
-            // Compact JSON contains no line breaks.
-            text.push_str("data: ");
-            text.push_str(&self.data.to_string());
-            text.push('\n');
+        if let Some(data) = &self.data {
+            text.extend(["data: ", data, "\n"]);
         }
         text.push('\n');
-        Bytes::from(text)
     }
 }
 
@@ -73,7 +70,7 @@ pub(super) fn response(
         let _reason = node.failed().await;
     };
     let state = EventEncoder {
-        events: events.boxed(),
+        events: events.fuse().boxed(),
         stopped: stopped.boxed(),
         heartbeat,
         deadline: None,
@@ -106,14 +103,26 @@ impl EventEncoder {
             tokio::select! {
                 // Send pending events before handling shutdown.
                 biased;
-                event = self.events.next() => return Some(event?.encode()),
+                event = self.events.next() => return Some(self.frame(&event?)),
                 () = &mut self.stopped => self.deadline = Some(Instant::now() + DRAIN_TIMEOUT),
                 () = sleep(self.heartbeat) => return Some(Bytes::from_static(b": still here\n\n")),
             }
         }
         // The stream may still yield an event that explains the shutdown.
         let last = timeout_at(self.deadline?, self.events.next()).await;
-        Some(last.ok()??.encode())
+        Some(self.frame(&last.ok()??))
+    }
+
+    /// Encodes `first` and the events that are ready after it.
+    fn frame(&mut self, first: &Event) -> Bytes {
+        let mut text = String::new();
+        first.write(&mut text);
+        while text.len() < FRAME_BYTES
+            && let Some(Some(event)) = self.events.next().now_or_never()
+        {
+            event.write(&mut text);
+        }
+        Bytes::from(text)
     }
 }
 
@@ -135,19 +144,20 @@ mod tests {
     async fn events_are_sent_in_order_until_stream_ends() {
         let world = world().await;
         let events = [
-            ("put", None, json!({"text": "a\nb\r"})),
-            ("delete", Some(7), json!(1)),
-            ("progress", Some(9), Value::Null),
+            ("put", None, Some(json!({"text": "a\nb\r"}).to_string())),
+            ("delete", Some(7), Some("1".to_owned())),
+            ("progress", Some(9), None),
         ];
         let events = stream::iter(events.map(|(name, id, data)| Event { name, id, data }));
         let mut body = response(&world.node, events, HEARTBEAT).into_body();
         assert_eq!(next(&mut body).await.unwrap(), "retry: 1000\n\n");
         let first = "event: put\ndata: {\"text\":\"a\\nb\\r\"}\n\n";
-        assert_eq!(next(&mut body).await.unwrap(), first);
         let second = "event: delete\nid: 7\ndata: 1\n\n";
-        assert_eq!(next(&mut body).await.unwrap(), second);
         let third = "event: progress\nid: 9\n\n";
-        assert_eq!(next(&mut body).await.unwrap(), third);
+        assert_eq!(
+            next(&mut body).await.unwrap(),
+            [first, second, third].concat()
+        );
         assert_eq!(next(&mut body).await, None);
     }
 

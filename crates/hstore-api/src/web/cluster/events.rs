@@ -74,7 +74,7 @@ impl Subscriber {
     /// Returns the next event and whether more may follow, or `None` if the node has stopped.
     async fn next(&mut self) -> Option<(Event, bool)> {
         if let Some(caller) = self.changed_caller() {
-            return Some((event("caller", caller), true));
+            return Some((event("caller", &caller), true));
         }
         loop {
             let state = &mut self.subscription.leader_state;
@@ -82,7 +82,7 @@ impl Subscriber {
                 biased; // Report elections immediately.
                 changed = state.changed(), if self.last_sent.is_some() => {
                     changed.ok()?;
-                    return Some((event("standing", self.leader_json()), true));
+                    return Some((event("standing", &self.leader_json()), true));
                 }
                 changed = self.subscription.views.changed() => changed.ok()?,
             }
@@ -96,17 +96,17 @@ impl Subscriber {
                 .await
             {
                 let error = Problem::from(error);
-                return Some((event("end", error.json()), false));
+                return Some((event("end", &error.json()), false));
             }
             let previous = self.last_sent.replace(Arc::clone(&view));
             let Some(previous) = previous else {
                 self.subscription.leader_state.mark_unchanged();
-                return Some((event("state", view.to_json()), true));
+                return Some((event("state", &view.to_json()), true));
             };
             // The connection's own heartbeat would continue if this node stopped polling.
-            let change = view.diff(&previous).map(|change| event("change", change));
+            let change = view.diff(&previous).map(|change| event("change", &change));
             return Some((
-                change.unwrap_or_else(|| event("heartbeat", json!({}))),
+                change.unwrap_or_else(|| event("heartbeat", &json!({}))),
                 true,
             ));
         }
@@ -149,10 +149,10 @@ impl Subscriber {
     }
 }
 
-fn event(name: &'static str, data: Value) -> Event {
+fn event(name: &'static str, data: &Value) -> Event {
     Event {
         name,
         id: None,
-        data,
+        data: Some(data.to_string()),
     }
 }

@@ -16,11 +16,12 @@ use hstore_core::error::ErrorCode;
 use hstore_core::id::{ClusterId, Revision};
 use hstore_core::key::KeyRange;
 use hstore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use hstore_proto::mvccpb::Event as Change;
 use hstore_proto::mvccpb::event::EventType;
-use hstore_proto::mvccpb::{Event as Change, KeyValue};
 use hstore_proto::status;
 use hyper::HeaderMap;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::base64_kv::path_key;
 use super::entry::Entry;
@@ -145,7 +146,7 @@ fn event_stream(
     let open = Event {
         name: "open",
         id: Some(last_id),
-        data: json!({"revision": revision, "cluster": cluster.to_string()}),
+        data: Some(json!({"revision": revision, "cluster": cluster.to_string()}).to_string()),
     };
     let state = WatchEvents {
         responses,
@@ -184,7 +185,7 @@ impl WatchEvents {
                     self.pending.push_back(Event {
                         name: "progress",
                         id: response.header.map(|header| header.revision),
-                        data: Value::Null,
+                        data: None,
                     });
                 }
                 Ok(Some(response)) => {
@@ -209,7 +210,7 @@ impl WatchEvents {
         self.pending.push_back(Event {
             name: "end",
             id: None,
-            data: problem.json(),
+            data: Some(problem.json().to_string()),
         });
     }
 }
@@ -231,18 +232,21 @@ fn change_events(changes: &[Change]) -> impl Iterator<Item = Event> {
     })
 }
 
-fn data(change: &Change) -> Value {
-    let is_put = change.r#type() == EventType::Put;
-    let pair = change.kv.as_ref();
-    let mut data = pair.map_or_else(|| json!({}), |pair| entry(pair, is_put));
-    if let Some(previous) = &change.prev_kv {
-        data["previous"] = entry(previous, true);
-    }
-    data
+#[derive(Serialize)]
+struct ChangeData<'a> {
+    #[serde(flatten)]
+    current: Option<Entry<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous: Option<Entry<'a>>,
 }
 
-fn entry(pair: &KeyValue, with_value: bool) -> Value {
-    serde_json::to_value(Entry::new(pair, with_value)).unwrap_or_default()
+fn data(change: &Change) -> Option<String> {
+    let is_put = change.r#type() == EventType::Put;
+    let data = ChangeData {
+        current: change.kv.as_ref().map(|pair| Entry::new(pair, is_put)),
+        previous: change.prev_kv.as_ref().map(|pair| Entry::new(pair, true)),
+    };
+    serde_json::to_string(&data).ok()
 }
 
 /// Returns the reason that a watch was rejected or canceled.
