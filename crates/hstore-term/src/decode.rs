@@ -98,7 +98,7 @@ impl<R: Read> BufRead for Decoder<R> {
             let (result, read, written) =
                 decoder.decode_to_utf8_without_replacement(input, &mut self.text, is_last);
             self.source.consume(read);
-            let zero = self.text[..written].iter().position(|byte| *byte == 0);
+            let zero = memchr::memchr(0, &self.text[..written]);
             self.text.truncate(zero.unwrap_or(written));
             self.consumed = 0;
             self.line += count_newlines(&self.text);
@@ -138,7 +138,7 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
 }
 
 fn count_newlines(text: &[u8]) -> u64 {
-    text.iter().map(|byte| u64::from(*byte == b'\n')).sum()
+    memchr::memchr_iter(b'\n', text).count() as u64
 }
 
 #[cfg(test)]

@@ -28,6 +28,13 @@ pub fn lines(text: &str) -> Cow<'_, str> {
 /// Escapes bytes as one line of text. Printable UTF-8 is kept, backslashes are doubled, and other
 /// bytes become escapes such as `\n` or `\xff`.
 pub fn bytes(bytes: &[u8]) -> String {
+    // Without an early exit, the compiler checks many bytes at once.
+    let is_plain = |all, byte: &u8| all & matches!(byte, b' '..=b'[' | b']'..=b'~');
+    if bytes.iter().fold(true, is_plain)
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        return text.to_owned();
+    }
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for ch in chunk.valid().chars() {

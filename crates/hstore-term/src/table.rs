@@ -44,8 +44,11 @@ impl Table {
         self.0.trim_fmt()
     }
 
-    /// Returns the display width of `text`. Wide characters take two columns.
+    /// Returns the display width of escaped `text`. Wide characters take two columns.
     pub fn cell_width(text: &str) -> usize {
+        if text.is_ascii() {
+            return text.len();
+        }
         Table::new(&[text]).0.column_max_content_widths()[0].into()
     }
 }

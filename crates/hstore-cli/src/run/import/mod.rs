@@ -30,7 +30,7 @@ mod toml;
 mod tree;
 mod yaml;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ pub(super) async fn run(context: &Context, args: &Import) -> Result<Data, Failur
             is_dry_run: args.dry_run,
             ..ImportReport::default()
         },
-        keys: BTreeSet::new(),
+        keys: HashSet::new(),
         in_flight_bytes: 0,
         next_line: args.from_line,
         fatal: None,
@@ -134,7 +134,7 @@ struct Importer {
     preview: Option<Format>,
     report: ImportReport,
     /// The keys of all in-flight batches.
-    keys: BTreeSet<Bytes>,
+    keys: HashSet<Bytes>,
     in_flight_bytes: usize,
     /// No pair after those that were sent starts before this line.
     next_line: u64,

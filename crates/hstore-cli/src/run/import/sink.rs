@@ -1,7 +1,7 @@
 //! Collects parsed pairs into batches, and reports errors and warnings in input order.
 
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher as _;
 use std::io;
 use std::time::Duration;
@@ -122,7 +122,8 @@ pub(super) struct Sink<'a> {
     /// The line and the reason of the first refusal.
     refusal: Option<(u64, String)>,
     batch: Batch,
-    batch_keys: BTreeSet<Bytes>,
+    /// The hashes of the keys in `batch`. A collision only ends it early.
+    batch_keys: HashSet<u64>,
     /// The topics of the warnings so far, at most `WARNINGS_MAX + 1`.
     warned: BTreeSet<String>,
     /// The hashes of the first `KEYS_MAX` keys, with those of their values.
@@ -151,7 +152,7 @@ impl<'a> Sink<'a> {
             nulls: None,
             refusal: None,
             batch: Batch::default(),
-            batch_keys: BTreeSet::new(),
+            batch_keys: HashSet::new(),
             warned: BTreeSet::new(),
             hashes: HashMap::new(),
             ascending: Some(Bytes::new()),
@@ -305,18 +306,19 @@ impl<'a> Sink<'a> {
     }
 
     fn add(&mut self, pair: Pair) -> Result<(), Stop> {
-        self.check_duplicate(&pair);
+        let hash = self.hashes.hasher().hash_one(&pair.key);
+        self.check_duplicate(&pair, hash);
         self.check_refusal()?;
         self.has_values |= !pair.value.is_empty();
         let bytes = pair.key.len() + pair.value.len() + PAIR_OVERHEAD;
         if self.batch.pairs.len() >= self.args.batch.into()
             || self.batch.bytes + bytes > BATCH_BYTES_MAX
-            || self.batch_keys.contains(&pair.key)
+            || self.batch_keys.contains(&hash)
         {
             self.flush(pair.line)?;
         }
         self.batch.bytes += bytes;
-        self.batch_keys.insert(pair.key.clone());
+        self.batch_keys.insert(hash);
         self.batch.pairs.push(pair);
         Ok(())
     }
@@ -326,12 +328,13 @@ impl<'a> Sink<'a> {
         Pair {
             line, key, value, ..
         }: &Pair,
+        hash: u64,
     ) {
         let previous = self.ascending.take();
         self.ascending = previous
             .filter(|previous| previous < key)
             .map(|_| key.clone());
-        let [hash, value] = [key, value].map(|it| self.hashes.hasher().hash_one(it));
+        let value = self.hashes.hasher().hash_one(value);
         if let Some(earlier) = self.hashes.get_mut(&hash) {
             if std::mem::replace(earlier, value) == value {
                 return;
