@@ -118,9 +118,10 @@ fn describe(world: &World, command: &str, inherited: &[[String; 2]]) -> String {
     let about = help.about.trim_end_matches('.');
     let usage = help.usage;
     let mut text = format!("{level} {command}\n\n{about}.\n\n");
-    // Without arguments, the usage would only repeat the heading.
+    // The table lists the positional arguments in order, so most usages would only repeat it.
     let arguments = usage.replace(command, "").replace("[OPTIONS]", "");
-    if !matches!(arguments.trim(), "" | "<COMMAND>") {
+    let is_listed = |word| word == "<COMMAND>" || help.arguments.iter().any(|it| it[0] == word);
+    if !arguments.split_whitespace().all(is_listed) {
         write!(text, "```text\n{usage}\n```\n\n").unwrap();
     }
     let mut own = help.arguments;
