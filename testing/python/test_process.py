@@ -58,6 +58,24 @@ def test_ctrl_c_leaves_the_queue_before_the_exit(node, client, call):
         assert len(queue(client)) == 1
 
 
+def test_exit_handler_waits_for_a_release(node, client):
+    # The rest of an ordinary exit usually takes long enough to hide a missing wait.
+    source = """
+        import atexit
+        try:
+            client.lock("app/lock", ttl=600).__enter__()
+        except KeyboardInterrupt:
+            atexit._run_exitfuncs()
+            os._exit(0)
+    """
+    for _ in range(3):
+        with client.lock("app/lock"), program(node, source) as process:
+            wait_for(lambda: len(queue(client)) == 2)
+            process.send_signal(signal.SIGINT)
+            assert process.wait(timeout=30) == 0
+            assert len(queue(client)) == 1
+
+
 @pytest.mark.parametrize(
     "call",
     [
