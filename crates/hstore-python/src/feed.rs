@@ -4,6 +4,7 @@
 //! - Waiting consumes nothing, so a canceled wait loses no event.
 //! - The buffer exceeds [`BYTES_MAX`] by at most one batch.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +50,8 @@ struct Open {
 #[derive(Default)]
 struct Buffer {
     is_started: bool,
-    events: Vec<Event>,
+    /// The events, each with its size.
+    events: VecDeque<(Event, usize)>,
     bytes: usize,
     end: Option<Failure>,
     /// The calls that wait for an event or the end, without a timeout.
@@ -101,7 +103,7 @@ impl Feed {
         self.wait(None, |it| it.is_started)
     }
 
-    /// Returns false if `timeout` passes before there is anything to take or to raise.
+    /// Returns false if `timeout` passes before there is anything to pop or to raise.
     fn ready(&self, timeout: Option<Seconds>) -> PyResult<Call> {
         let open = self.0.get()?;
         let mut call = None;
@@ -117,21 +119,32 @@ impl Feed {
         call.map_or_else(|| self.wait(timeout, |it| !it.events.is_empty()), Ok)
     }
 
-    /// Returns the buffered events without waiting.
-    fn take(&self) -> PyResult<Vec<Event>> {
-        let mut events = Vec::new();
-        self.0.get()?.buffer.send_if_modified(|it| {
-            events = std::mem::take(&mut it.events);
-            std::mem::take(&mut it.bytes) >= BYTES_MAX
-        });
-        Ok(events)
-    }
-
-    fn check_open(&self) -> PyResult<()> {
-        if self.0.get()?.closed.is_cancelled() {
+    /// Returns the next event that has arrived.
+    fn pop(&self) -> PyResult<Option<Event>> {
+        let open = self.0.get()?;
+        if open.closed.is_cancelled() {
             return Err(Failure::Closed.raise(Effect::None));
         }
-        Ok(())
+        let mut next = None;
+        open.buffer.send_if_modified(|it| {
+            let was_full = it.bytes >= BYTES_MAX;
+            if let Some((event, bytes)) = it.events.pop_front() {
+                it.bytes -= bytes;
+                next = Some(event);
+            }
+            was_full && it.bytes < BYTES_MAX
+        });
+        Ok(next)
+    }
+
+    /// Blocks until there is an event.
+    fn next(&self, py: Python<'_>) -> PyResult<Event> {
+        loop {
+            if let Some(event) = self.pop()? {
+                return Ok(event);
+            }
+            self.ready(None)?.wait(py)?;
+        }
     }
 
     fn is_closed(&self) -> bool {
@@ -183,11 +196,11 @@ fn update(buffer: &watch::Sender<Buffer>, change: impl FnOnce(&mut Buffer)) {
 async fn push(buffer: &watch::Sender<Buffer>, changes: impl Iterator<Item = (KeyValue, bool)>) {
     update(buffer, |buffer| {
         for (pair, is_deleted) in changes {
-            buffer.bytes += EVENT_BYTES + pair.key.len() + pair.value.len();
+            let bytes = EVENT_BYTES + pair.key.len() + pair.value.len();
             let value = (!is_deleted).then_some(Value(pair.value));
-            buffer
-                .events
-                .push((Key(pair.key), value, pair.mod_revision.0));
+            let event = (Key(pair.key), value, pair.mod_revision.0);
+            buffer.bytes += bytes;
+            buffer.events.push_back((event, bytes));
         }
     });
     drop(buffer.subscribe().wait_for(|it| it.bytes < BYTES_MAX).await);

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Generator
-from itertools import starmap
-from threading import Lock
 from typing import TYPE_CHECKING, Any
 
 from ._errors import Closed
@@ -20,8 +17,6 @@ if TYPE_CHECKING:
 class _BaseWatch:
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
-        self._events: deque[Event] = deque()
-        self._taking = Lock()
 
     def close(self) -> None:
         """Ends the watch, and any iteration over it. Any thread may call this."""
@@ -29,11 +24,8 @@ class _BaseWatch:
 
     def _pop(self) -> Event | None:
         """Returns the next event that has arrived."""
-        self._feed.check_open()
-        with self._taking:
-            if not self._events:
-                self._events.extend(starmap(Event, self._feed.take()))
-            return self._events.popleft() if self._events else None
+        fields = self._feed.pop()
+        return None if fields is None else Event(*fields)
 
 
 class Watch(_BaseWatch):
@@ -59,13 +51,11 @@ class Watch(_BaseWatch):
 
     def __next__(self) -> Event:
         try:
-            while (event := self._pop()) is None:
-                self._feed.ready(None).wait()
+            return Event(*self._feed.next())
         except Closed:
             if self._feed.is_closed():
                 raise StopIteration from None
             raise
-        return event
 
     def __enter__(self) -> Self:
         return self
