@@ -24,9 +24,10 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use crate::certificate::{Fields, random, sha256};
+use crate::certificate::{Fields, hex, random, sha256};
 use crate::config::Protocol;
 use crate::error::{SecurityError, TrustError};
+use crate::trust::id_of;
 
 const PREFIX: &str = "hstjoin1.";
 
@@ -77,6 +78,11 @@ impl JoinToken {
             issuer: u32::from_le_bytes(*issuer),
             hosts: hosts.map(str::to_owned).collect(),
         })
+    }
+
+    /// Returns the ID under which the cluster lists it.
+    pub fn id(&self) -> String {
+        id_of(&hex(&sha256(&self.secret)))
     }
 
     /// Returns the secret to present to a verified member.

@@ -426,7 +426,7 @@ impl StoredToken {
     }
 }
 
-fn id_of(hash: &str) -> String {
+pub(crate) fn id_of(hash: &str) -> String {
     hash.chars().take(8).collect()
 }
 

@@ -28,7 +28,7 @@ pub(crate) enum TokenCommand {
     List(ClusterSelector),
     /// Revoke a join token. Nodes that joined with it remain members.
     Revoke {
-        /// Token ID, as shown by `token list`.
+        /// Token ID, as shown by `token list`, or the whole token.
         #[arg(value_name = "ID")]
         id: String,
         /// Skip the confirmation prompt.

@@ -142,7 +142,17 @@ fn wrong_expired_and_missing_tokens_are_explained() {
     };
     let [expired, expired_id] = create("1s");
     let [revoked, revoked_id] = create("1h");
-    a.server(format!("token revoke {revoked_id}")).ok();
+    let cut = &revoked[..revoked.len() - 5];
+    a.server(format!("token revoke {cut}"))
+        .failed(2, "neither an ID");
+    assert_contains(
+        &a.server(format!("token revoke {revoked}")).ok(),
+        &revoked_id,
+    );
+    until("the revocation is audited", || {
+        (!files_with(&a, "RevokeToken").is_empty()).then_some(())
+    });
+    assert_eq!(files_with(&a, cut), "");
     until("the token expires", || {
         (!a.server("token list").ok().contains(&expired_id)).then_some(())
     });

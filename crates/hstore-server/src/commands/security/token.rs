@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use hstore_proto::hstore::v1::{JoinTokenEntry, TokenInfo};
 use hstore_term::prompt::{Scope, require_consent};
-use hstore_term::{CommandError, Exit, Table, output};
+use hstore_term::{CommandError, Exit, Table, command_error, output};
+use hstore_tls::JoinToken;
 use serde_json::json;
 
 use super::relative_time;
@@ -21,11 +22,28 @@ pub(crate) async fn run(command: TokenCommand, output: Output) -> Result<Exit, C
         } => create(ttl, single_use, &selector, output).await?,
         TokenCommand::List(selector) => list(&selector, output).await?,
         TokenCommand::Revoke { id, yes, selector } => {
+            let id = id_in(id)?;
             require_consent(Scope::Named, yes, &format!("Revoke the join token {id}?"))?;
             revoke(&id, &selector, output).await?;
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the ID that an argument stands for. The node gets nothing else, because its audit log
+/// records the request.
+fn id_in(argument: String) -> Result<String, CommandError> {
+    if argument.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(argument);
+    }
+    let token = argument.parse::<JoinToken>().map_err(|_| {
+        command_error!(
+            InvalidArgument,
+            "this is neither an ID nor a whole join token"
+        )
+        .hint("list the IDs with hstore-server token list")
+    })?;
+    Ok(token.id())
 }
 
 async fn create(
