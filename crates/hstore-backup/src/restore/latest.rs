@@ -22,9 +22,9 @@ pub(super) struct Latest {
     pub(super) machine: Machine,
     /// The cluster of that state, unless it is the one that is restored.
     pub(super) successor: Option<ClusterId>,
-    /// The last users of the restored cluster, if a recovery has replaced it. That may have lost
-    /// changes, whereas a restore has asked about them.
-    pub(super) before_recovery: Option<Arc<Auth>>,
+    /// The last users of the clusters whose changes that state may lack: those that a recovery has
+    /// replaced, and other successors. A restore has already asked about the changes of its source.
+    pub(super) abandoned: Vec<Arc<Auth>>,
 }
 
 /// Returns the latest state, or `None` if its users and settings are known to be those at the point.
@@ -39,15 +39,22 @@ pub(super) async fn read(
     let Some(machine) = read_end(archive, plan, source, restorer).await? else {
         return Ok(None);
     };
-    let mut before_recovery = None;
-    if restorer.users.is_none() && machine.topology().has_replaced(own) {
-        let end = read_end(archive, plan, own, restorer).await?;
-        before_recovery = end.map(|it| Arc::clone(it.auth()));
+    let is_abandoned = |it: &&Catalog| {
+        let is_related = it.cluster() == own || it.has_replaced(plan.catalog);
+        let is_other_end = it.cluster() != source && archive.successor_of(it).is_none();
+        is_related && (is_other_end || machine.topology().has_replaced(it.cluster()))
+    };
+    let mut abandoned = Vec::new();
+    if restorer.users.is_none() {
+        for catalog in archive.catalogs().iter().filter(is_abandoned) {
+            let end = read_end(archive, plan, catalog.cluster(), restorer).await?;
+            abandoned.extend(end.map(|it| Arc::clone(it.auth())));
+        }
     }
     Ok(Some(Latest {
         machine,
         successor: Some(source).filter(|it| *it != own),
-        before_recovery,
+        abandoned,
     }))
 }
 

@@ -43,8 +43,8 @@ pub(super) fn check_equal(
     latest: &Latest,
 ) -> Result<(), CodedError> {
     let mut lines = differences(then, latest.machine.auth());
-    let earlier = latest.before_recovery.iter();
-    let mut undone: Vec<_> = earlier.flat_map(|it| differences(then, it)).collect();
+    let abandoned = latest.abandoned.iter();
+    let mut undone: BTreeSet<_> = abandoned.flat_map(|it| differences(then, it)).collect();
     let kept: BTreeSet<_> = lines.iter().collect();
     undone.retain(|line| !kept.contains(line));
     let mut hint = match latest.successor {
@@ -58,6 +58,9 @@ pub(super) fn check_equal(
              --users then for those at the point"
         ),
     };
+    if !latest.machine.topology().predecessors.is_empty() && latest.successor.is_some() {
+        hint += "; a user that the successor has added may be one that its recovery has revived";
+    }
     if !undone.is_empty() {
         hint += "; neither keeps a change that the successor lacks, so repeat it afterward";
     }

@@ -199,6 +199,41 @@ fn survivor_yields_to_a_newer_backup_and_a_restore_names_the_lost_deletion() {
 }
 
 #[test]
+fn second_survivor_yields_to_the_backup_of_the_first() {
+    let world = World::new();
+    let mut nodes = world.cluster(2, "");
+    enable_backup(&world, &nodes[0]);
+    nodes[0].cli_with_input("user add leaver", "pw\n").ok();
+    let good = nodes[1].put("k", "good");
+    await_archived(&world, nodes[1].put("k", "bad"));
+    nodes.iter_mut().for_each(Node::kill);
+    let restore = |flags: &str| {
+        let output = world.server(format!("restore archive --name r1 --data data-r1 {flags}"));
+        let _absent = fs::remove_dir_all(world.data("r1"));
+        output
+    };
+    let earlier = format!("--to-revision {good}");
+
+    recover(&world, "n1").ok();
+    nodes[0].restart();
+    nodes[0].cli("user delete leaver").ok();
+    wait_for("the deletion is archived", || {
+        restore(&earlier).stderr.contains("user leaver was deleted")
+    });
+    nodes[0].kill();
+    recover(&world, "n2").failed(4, "which has replaced this one");
+
+    world
+        .server("recover --data data-n2 --yes --accept-loss")
+        .ok();
+    nodes[1].restart();
+    wait_for("the second successor hides no deletion", || {
+        let refusal = restore(&earlier).stderr;
+        refusal.contains("user leaver was deleted, but not in the successor")
+    });
+}
+
+#[test]
 fn snapshot_log_and_store_replace_each_other() {
     let world = World::new();
     let mut node = world.start("n1", "--snapshot-log-bytes 1MiB");

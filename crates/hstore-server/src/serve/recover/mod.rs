@@ -140,7 +140,8 @@ async fn recover(
     let by_clock = || by_clock().or_else(|error| args.fallback_bump.ok_or(error));
     let bump = args.bump_revision.map_or_else(by_clock, Ok)?;
     if !output.is_json() {
-        output::eprint_line(assessment.text());
+        // In a log, each line gets its own level.
+        assessment.text().lines().for_each(output::eprint_line);
     }
     if !args.yes {
         confirm(&survivor)?;
