@@ -3,6 +3,7 @@
 //! Invariant: both builds have the same Cargo profile and packages. Otherwise the functions would
 //! have other symbols, and the compiler would silently find no counts for them.
 
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -11,9 +12,25 @@ use anyhow::{Result, ensure};
 
 use crate::shell;
 
+/// The `libc` crate refers to these by a version, which a static C library lacks. Only unused code
+/// calls them, but instrumentation keeps that code from being discarded.
+const VERSIONED: [&str; 5] = [
+    "cfgetispeed",
+    "cfgetospeed",
+    "cfsetispeed",
+    "cfsetospeed",
+    "cfsetspeed",
+];
+
+const GLIBC_VERSION: &str = if cfg!(target_arch = "x86_64") {
+    "2.2.5"
+} else {
+    "2.17"
+};
+
 /// Returns the option of cargo that adds a flag of rustc.
-fn with_flag(name: &str, path: &Path) -> String {
-    let flag = serde_json::Value::from(format!("-C{name}={}", path.display()));
+fn with_flag(name: &str, value: impl Display) -> String {
+    let flag = serde_json::Value::from(format!("-C{name}={value}"));
     format!("--config=target.'cfg(all())'.rustflags=[{flag}]")
 }
 
@@ -29,7 +46,11 @@ pub(super) fn train(mut build: Command, programs: &Path) -> Result<String> {
     );
     let dir = target.join("training");
     let counts = dir.join("counts");
-    build.arg(with_flag("profile-generate", &counts));
+    build.arg(with_flag("profile-generate", counts.display()));
+    for name in VERSIONED {
+        let alias = format!(r#"-Wl,--defsym="{name}@GLIBC_{GLIBC_VERSION}"={name}"#);
+        build.arg(with_flag("link-arg", alias));
+    }
     shell::run(build.arg("--target-dir").arg(&dir))?;
     if counts.exists() {
         fs::remove_dir_all(&counts)?;
@@ -40,5 +61,5 @@ pub(super) fn train(mut build: Command, programs: &Path) -> Result<String> {
     let profile = dir.join("merged.profdata");
     let mut merge = Command::new(merger);
     shell::run(merge.args(["merge", "--output"]).arg(&profile).arg(counts))?;
-    Ok(with_flag("profile-use", &profile))
+    Ok(with_flag("profile-use", profile.display()))
 }
