@@ -21,7 +21,7 @@ HSTORE_IMPORT("write_result") void hstore_write_result(const void *data, uint32_
 // Ends the call. The key is unchanged and the caller receives the message.
 HSTORE_IMPORT("reject") _Noreturn void hstore_reject(const char *message, uint32_t length);
 
-// Returns the leader's time in milliseconds since the Unix epoch.
+// Returns the cluster's time in milliseconds since the Unix epoch.
 HSTORE_IMPORT("now_ms") int64_t hstore_now_ms(void);
 
 // Like `hstore_reject`, for a C string.
