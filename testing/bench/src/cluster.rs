@@ -14,6 +14,8 @@ use hstore_harness::fleet::{Flavor, Fleet, FleetConfig, NodeConnection, StartMod
 use hstore_harness::process::Process;
 use hstore_harness::wait::{TIMEOUT, eventually};
 use hstore_links::{Addresses, LinkFault, between};
+use hstore_proto::etcdserverpb::MemberAddRequest;
+use hstore_proto::etcdserverpb::cluster_client::ClusterClient;
 use hstore_proto::etcdserverpb::kv_client::KvClient;
 use tokio::time::{sleep, timeout};
 
@@ -264,6 +266,15 @@ impl Cluster {
     /// Adds an hstore replica with further flags, and waits until it has caught up.
     pub(super) async fn join_replica(&mut self, flags: &[String]) -> Result<()> {
         let index = self.add_node()?;
+        if self.fleet.tls().is_some() {
+            // With authentication, a certificate from the clients' CA admits only an announced peer.
+            let request = MemberAddRequest {
+                peer_ur_ls: vec![self.url(self.fleet.addresses()[index].peer_told)],
+                is_learner: true,
+            };
+            let mut client = ClusterClient::new(self.as_root(0).connect().await?);
+            timeout(TIMEOUT, client.member_add(request)).await??;
+        }
         self.fleet.node(index).flags = [flags, &["--replica".to_owned()]].concat();
         self.fleet.start_node(index)?;
         self.wait_for_replica(index).await
