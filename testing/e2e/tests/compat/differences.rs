@@ -73,7 +73,7 @@ pub(super) fn compare(
             };
             let ours = value(ours);
             let theirs = value(theirs);
-            if !response::values_match(path, &ours, &theirs) {
+            if !response::values_match(&response.method, path, &ours, &theirs) {
                 differences.push(Difference {
                     case: case.name.clone(),
                     location: format!("{}:{}: {}", case.file, step.line, step.text),

@@ -212,9 +212,10 @@ pub(super) fn marker(name: &str) -> Fields {
 }
 
 /// Returns whether two values match. A remaining TTL depends on timing, so it has a tolerance.
-pub(super) fn values_match(path: &str, ours: &str, theirs: &str) -> bool {
+pub(super) fn values_match(method: &str, path: &str, ours: &str, theirs: &str) -> bool {
     const TOLERANCE_S: i64 = 2;
     if path == "TTL"
+        && method != "Lease.LeaseGrant"
         && let (Ok(ours), Ok(theirs)) = (ours.parse::<i64>(), theirs.parse::<i64>())
     {
         return (ours - theirs).abs() <= TOLERANCE_S && (ours > 0) == (theirs > 0);
