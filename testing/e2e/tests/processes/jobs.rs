@@ -163,6 +163,26 @@ fn job_uses_the_terminal_and_returns_it_to_the_shell() {
 }
 
 #[test]
+fn ctrl_z_at_the_start_of_a_job_does_not_hang_it() {
+    require!(probe("script --version"));
+    require!(probe("strace --version"));
+    let world = World::new();
+    let _node = world.start("n1", "");
+    world.file("job", b"echo asking; read name; echo \"got $name\"");
+    // Keeps each new process in the group of hstore-cli for a second.
+    let args = format!(
+        "-f -o /dev/null -e inject=setpgid:delay_enter=1s {} lock l -- sh job",
+        cli_binary().display()
+    );
+    let (mut terminal, mut keyboard) = world.terminal_of("strace".as_ref(), &args);
+    for (output, input) in [("asking", "\x1a"), ("^Z", "reply\r")] {
+        terminal.await_output(output);
+        keyboard.write_all(input.as_bytes()).unwrap();
+    }
+    terminal.await_output("got reply");
+}
+
+#[test]
 fn registration_returns_after_a_delete_and_an_outage_and_ends_with_the_command() {
     let world = World::new();
     let mut node = world.start("n1", "");

@@ -71,6 +71,9 @@ pub(super) async fn supervise(
     };
     let mut group = Group::spawn(program, arguments, &job)?;
     let terminal = Terminal::share(group.id, job.input.is_none());
+    // The watchdog starts in this process's group. If that still had the terminal, a Ctrl-Z meant
+    // for the command could stop the watchdog before its `exec`, which this thread waits for.
+    group.start_watchdog();
     if let Some((mut pipe, input)) = group.child.stdin.take().zip(job.input) {
         // The command need not read it.
         tokio::spawn(async move { pipe.write_all(&input).await });
@@ -141,26 +144,30 @@ impl Group {
             error,
         })?;
         let id = child.id().expect("the child has not been awaited");
-        let watchdog = Command::from(child_command("/bin/sh"))
-            .args([
-                "-c",
-                &format!("read _; {}", kill_script(id, &descendants.variable)),
-            ])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(0)
-            .spawn();
         descendants.add_child(Some(id));
-        descendants.add_child(watchdog.as_ref().ok().and_then(Child::id));
         Ok(Group {
             descendants,
             survivors,
             id: Pid::from_raw(id.cast_signed()).expect("a process ID is positive"),
             child,
-            // A minimal container has no shell.
-            watchdog: watchdog.ok(),
+            watchdog: None,
         })
+    }
+
+    fn start_watchdog(&mut self) {
+        let id = self.id.as_raw_pid().cast_unsigned();
+        let script = format!("read _; {}", kill_script(id, &self.descendants.variable));
+        let watchdog = Command::from(child_command("/bin/sh"))
+            .args(["-c", &script])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn();
+        // A minimal container has no shell.
+        self.watchdog = watchdog.ok();
+        let id = self.watchdog.as_ref().and_then(Child::id);
+        self.descendants.add_child(id);
     }
 
     fn signal(&self, signal: Signal) {
