@@ -158,18 +158,26 @@ impl BlockDirectory {
         entries.filter(|entry| entry.segment.file.is_damaged())
     }
 
-    /// Accounts for a record's removal from the index. Ignores records that are not in a block.
-    pub(crate) fn mark_dead(&mut self, position: Position) {
-        let info = self.blocks.find_mut(position);
-        let Some(info) = info.filter(|info| info.first <= position) else {
-            return;
-        };
-        debug_assert!(info.live > 0, "record marked dead twice");
-        let before = *info;
-        info.live -= 1;
-        let after = *info;
-        self.account(&before, |total, it| *total -= it);
-        self.account(&after, |total, it| *total += it);
+    /// Accounts for the removal of records from the index, one block at a time. Ignores records that
+    /// are not in a block.
+    pub(crate) fn mark_dead(&mut self, positions: &mut [Position]) {
+        positions.sort_unstable();
+        let mut rest = &positions[..];
+        while let Some(&position) = rest.first() {
+            let info = self.blocks.find_mut(position);
+            let Some(info) = info.filter(|info| info.first <= position) else {
+                rest = &rest[1..];
+                continue;
+            };
+            let count = rest.iter().take_while(|it| **it <= info.last).count();
+            rest = &rest[count..];
+            debug_assert!(info.live as usize >= count, "record marked dead twice");
+            let before = *info;
+            info.live -= count as u32;
+            let after = *info;
+            self.account(&before, |total, it| *total -= it);
+            self.account(&after, |total, it| *total += it);
+        }
     }
 
     /// Applies a block to the totals, and returns those of its segment or of the engine.

@@ -194,9 +194,11 @@ impl Store {
         let Some(sweep) = &mut compactor.sweep else {
             return Step::Idle;
         };
-        let on_drop = &mut |position| directory.mark_dead(position);
+        let mut dead = Vec::new();
+        let on_drop = &mut |position| dead.push(position);
         let before = shared.index.footprint().bytes;
         shared.is_sweeping = !shared.index.sweep(sweep, SWEEP_KEYS, on_drop);
+        directory.mark_dead(&mut dead);
         compactor.freed_bytes += before.saturating_sub(shared.index.footprint().bytes);
         if !shared.is_sweeping {
             compactor.sweep = None;

@@ -103,7 +103,7 @@ impl CatalogBuilder {
     fn index_batch(&mut self, is_partial: bool) {
         let mut builder =
             IndexBuilder::new(self.compacted).merging(std::mem::take(&mut self.index), is_partial);
-        let on_drop = &mut |position| self.directory.mark_dead(position);
+        let on_drop = &mut |position| self.directory.mark_dead(&mut [position]);
         std::mem::take(&mut self.records).finish(|key, meta| builder.push(key, meta, on_drop));
         self.index = builder.finish();
     }
