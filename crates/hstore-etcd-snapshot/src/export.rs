@@ -15,11 +15,11 @@ use hstore_core::id::Revision;
 use hstore_core::machine::Machine;
 use hstore_core::options::is_internal;
 use hstore_core::record::{Meta, Position, Record};
-use hstore_storage::backup::{BackupSource, TRAILER_BYTES};
+use hstore_storage::backup::{BackupSource, TRAILER_BYTES, trailer_of};
 use hstore_storage::snapshot::{SnapshotError, SnapshotReader};
 use hstore_storage::store::RecordReader;
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::auth::{Accounts, etcd_verifies};
 use crate::bbolt::{self, PAGE_BYTES, Pages, TreeBuilder};
@@ -116,7 +116,7 @@ impl Export {
             encoder: Encoder::new(&self, Some(meta))?,
             ready: Bytes::new(),
             remaining_bytes: meta.pages * PAGE_BYTES as u64,
-            hasher: Sha256::new(),
+            hasher: digest::Context::new(&SHA256),
         })
     }
 
@@ -240,7 +240,7 @@ pub struct EtcdStream {
     /// Encoded bytes that were not returned yet.
     ready: Bytes,
     remaining_bytes: u64,
-    hasher: Sha256,
+    hasher: digest::Context,
 }
 
 impl BackupSource for EtcdStream {
@@ -263,6 +263,6 @@ impl BackupSource for EtcdStream {
     }
 
     fn trailer(&self) -> Option<[u8; TRAILER_BYTES as usize]> {
-        (self.remaining_bytes == 0).then(|| self.hasher.clone().finalize().into())
+        (self.remaining_bytes == 0).then(|| trailer_of(&self.hasher))
     }
 }

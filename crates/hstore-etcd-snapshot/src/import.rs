@@ -19,7 +19,7 @@ use hstore_storage::backup::{TRAILER_BYTES, UNIT_BYTES};
 use hstore_storage::disk::Disk;
 use hstore_storage::store::{InitialSegments, InitialSnapshotWriter, NewCluster};
 use prost::Message;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::auth::{Accounts, etcd_verifies};
 use crate::bbolt::{self, Database, Extent, Source};
@@ -292,9 +292,9 @@ fn verify_trailer(
         TRAILER_BYTES => source.len - TRAILER_BYTES,
         _ => return Err(source.damaged("it does not end with a whole page or a checksum")),
     };
-    let mut hasher = Sha256::new();
+    let mut hasher = digest::Context::new(&SHA256);
     for done_bytes in (0..total_bytes).step_by(READ_BYTES as usize) {
-        hasher.update(source.read(done_bytes, READ_BYTES.min(total_bytes - done_bytes))?);
+        hasher.update(&source.read(done_bytes, READ_BYTES.min(total_bytes - done_bytes))?);
         progress(Progress {
             step: "verifying the checksum",
             done_bytes,
@@ -302,7 +302,7 @@ fn verify_trailer(
         });
     }
     let trailer = source.read(total_bytes, TRAILER_BYTES)?;
-    if hasher.finalize()[..] != trailer[..] {
+    if hasher.finish().as_ref() != trailer {
         return Err(source.damaged("SHA-256 mismatch"));
     }
     Ok(Some(trailer))

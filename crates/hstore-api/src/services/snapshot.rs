@@ -21,9 +21,9 @@ use hstore_node::{Backup, Node, NodeError};
 use hstore_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use hstore_proto::{metadata, status};
 use hstore_runtime::dynamic_settings::options::backup_recipients;
-use hstore_storage::backup::{BackupSource, TRAILER_BYTES};
+use hstore_storage::backup::{BackupSource, TRAILER_BYTES, trailer_of};
 use hstore_storage::snapshot::{SnapshotError, SnapshotReader};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -232,7 +232,8 @@ impl SnapshotSender {
     ) -> Result<(), Option<NodeError>> {
         let mut first = Some((render::header(backup.header()), backup.applied().index.0));
         // An encrypted snapshot contains the trailer, and is followed by a checksum of its own.
-        let mut encryption = recipients.map(|keys| (Encryptor::new(&keys), Sha256::new()));
+        let mut encryption =
+            recipients.map(|keys| (Encryptor::new(&keys), digest::Context::new(&SHA256)));
         let mut remaining = match &encryption {
             Some((encryptor, _)) => encryptor.file_bytes(backup.remaining_bytes() + TRAILER_BYTES),
             None => backup.remaining_bytes(),
@@ -260,9 +261,10 @@ impl SnapshotSender {
             send_data(chunk).await?;
         }
         let mut trailer = backup.trailer().ok_or(NodeError::Timeout)?;
-        if let Some((mut encryptor, checksum)) = encryption {
+        if let Some((mut encryptor, mut checksum)) = encryption {
             let last = [encryptor.push(&trailer), encryptor.finish()].concat();
-            trailer = checksum.chain_update(&last).finalize().into();
+            checksum.update(&last);
+            trailer = trailer_of(&checksum);
             send_data(last.into()).await?;
         }
         self.send(message(0, Bytes::copy_from_slice(&trailer)))

@@ -17,7 +17,7 @@ use hstore_storage::disk::{Disk as _, OpenMode};
 use hstore_storage::os::OsDisk;
 use hstore_storage::snapshot::SnapshotReader;
 use hstore_storage::store;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::args::{Format, Snapshot, SnapshotFormat};
 use crate::atomic_file::AtomicFile;
@@ -135,7 +135,7 @@ async fn download(
 ) -> Result<(SaveReport, Progress), Failure> {
     let is_encrypted = snapshot.is_encrypted();
     let len = snapshot.remaining_bytes;
-    let mut hasher = Sha256::new();
+    let mut hasher = digest::Context::new(&SHA256);
     let mut checksum = None;
     let progress = Progress::bytes(context.progress, Some(snapshot.remaining_bytes));
     progress.set_message(format!("from {}", snapshot.address));
@@ -150,7 +150,7 @@ async fn download(
         output.write(&chunk)?;
         progress.set_position(output.written);
     }
-    if is_encrypted && checksum.as_deref() != Some(&hasher.finalize()[..]) {
+    if is_encrypted && checksum.as_deref() != Some(hasher.finish().as_ref()) {
         let message = "the snapshot was damaged in transit; save it again";
         return Err(Failure::with_code(ErrorCode::DataCorrupt, message));
     }

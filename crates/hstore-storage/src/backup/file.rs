@@ -13,9 +13,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
-use super::{LENGTH_BYTES, TRAILER_BYTES, UNIT_BYTES, padding, padding_bytes};
+use super::{LENGTH_BYTES, TRAILER_BYTES, UNIT_BYTES, padding, padding_bytes, trailer_of};
 use crate::disk::{Disk, File, OpenMode};
 use crate::os::OsDisk;
 use crate::snapshot::{self, SnapshotError, SnapshotReader};
@@ -112,20 +112,19 @@ impl Backup {
 
     /// Sends the snapshot until the receiver is dropped. The last piece waits for the SHA-256.
     fn send_pieces(&self, pieces: &SyncSender<Piece>) -> Result<(), SnapshotError> {
-        let mut hasher = Sha256::new();
+        let mut hasher = digest::Context::new(&SHA256);
         let end = self.snapshot_bytes;
         for offset in (0..end).step_by(PIECE_BYTES as usize) {
             let piece = self.read_at(offset, PIECE_BYTES.min(end - offset))?;
             if let Some(expected) = self.sha256 {
                 hasher.update(&piece);
-                let is_last = end - offset <= PIECE_BYTES;
-                if is_last && hasher.clone().chain_update(padding(end)).finalize()[..] != expected {
-                    let trailer = self.len_bytes - TRAILER_BYTES;
-                    return Err(SnapshotError::damaged(
-                        &self.path,
-                        trailer,
-                        "SHA-256 mismatch",
-                    ));
+                if end - offset <= PIECE_BYTES {
+                    hasher.update(&padding(end));
+                    if trailer_of(&hasher) != expected {
+                        let trailer = self.len_bytes - TRAILER_BYTES;
+                        let reason = "SHA-256 mismatch";
+                        return Err(SnapshotError::damaged(&self.path, trailer, reason));
+                    }
                 }
             }
             if pieces.send(Ok(piece)).is_err() {

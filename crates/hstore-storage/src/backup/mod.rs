@@ -9,7 +9,7 @@
 mod file;
 
 use bytes::{Bytes, BytesMut};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 #[cfg(feature = "os")]
 pub use self::file::Backup;
@@ -35,6 +35,13 @@ fn padding(snapshot_bytes: u64) -> Bytes {
     bytes.freeze()
 }
 
+/// Returns the SHA-256 of the bytes that `hasher` has seen. Whole files use ring, which is almost twice
+/// as fast as the sha2 crate on a processor without SHA instructions.
+pub fn trailer_of(hasher: &digest::Context) -> [u8; TRAILER_BYTES as usize] {
+    let sum = hasher.clone().finish();
+    sum.as_ref().try_into().expect("a SHA-256 has 32 bytes")
+}
+
 /// A snapshot encoded for the Snapshot RPC: a multiple of [`UNIT_BYTES`], then its SHA-256.
 pub trait BackupSource: Send {
     /// Returns the number of bytes left before the trailer.
@@ -52,7 +59,7 @@ pub struct BackupStream {
     reader: SnapshotReader,
     padding: Bytes,
     sent: u64,
-    hasher: Sha256,
+    hasher: digest::Context,
 }
 
 impl BackupStream {
@@ -62,7 +69,7 @@ impl BackupStream {
             padding: padding(reader.len_bytes()),
             reader: reader.single_pass(),
             sent: 0,
-            hasher: Sha256::new(),
+            hasher: digest::Context::new(&SHA256),
         }
     }
 
@@ -97,7 +104,7 @@ impl BackupStream {
     /// Returns the SHA-256 of the streamed bytes, or `None` if some are still unread.
     pub fn trailer(&self) -> Option<[u8; TRAILER_BYTES as usize]> {
         let is_complete = self.remaining_bytes() == 0;
-        is_complete.then(|| self.hasher.clone().finalize().into())
+        is_complete.then(|| trailer_of(&self.hasher))
     }
 }
 
