@@ -44,7 +44,8 @@ pub(crate) static METHODS: &[Method] = &numbered([
     // The handler applies `Serving` to a linearizable read.
     row(Keys,       Data,       Client, All,     Unary,    Read,     Streamed, Denials, Values,  "/etcdserverpb.KV/Range"),
     row(Keys,       Data,       Client, Serving, Download, Request,  Paced,    Denials, Values,  "/etcdserverpb.KV/RangeStream"),
-    row(Keys,       Data,       Client, Serving, Unary,    Request,  Copied,   Ranges,  Values,  "/etcdserverpb.KV/Txn"),
+    // The handler applies `Serving` unless all operations are serializable reads.
+    row(Keys,       Data,       Client, All,     Unary,    Request,  Copied,   Ranges,  Values,  "/etcdserverpb.KV/Txn"),
     row(User,       Data,       Client, Serving, Unary,    Request,  Small,    Denials, Nothing, "/etcdserverpb.Lease/LeaseGrant"),
     row(User,       Data,       Client, Serving, Renewals, Exempt,   Paced,    Denials, Nothing, "/etcdserverpb.Lease/LeaseKeepAlive"),
     row(User,       Data,       Client, Serving, Unary,    Request,  Copied,   Denials, Nothing, "/etcdserverpb.Lease/LeaseLeases"),

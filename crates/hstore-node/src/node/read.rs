@@ -143,18 +143,19 @@ impl Node {
         Ok((self.shared.header(revision), records))
     }
 
-    /// Runs a [read-only](Txn::is_read_only) transaction as a linearizable read.
+    /// Runs a [read-only](Txn::is_read_only) transaction without the log.
     pub async fn read_txn(
         &self,
         principal: &Principal,
         txn: Txn,
+        consistency: Consistency,
         deadline: Instant,
         permit: &Arc<ResponsePermit>,
     ) -> Result<(Header, Outcome), NodeError> {
         self.shared
             .reads
             .barrier
-            .wait(Consistency::Linearizable, deadline)
+            .wait(consistency, deadline)
             .await?;
         // The read stops when this future is dropped.
         let caller = Arc::new(());

@@ -101,6 +101,21 @@ fn etcd_clients_use_a_replica_and_leave_it_when_it_is_cut_off() {
         replica.kv().get_serializable("a").unwrap().unwrap(),
         "second"
     );
+    let txn = |script: &str| {
+        world.file("script", script.as_bytes());
+        let address = replica.address();
+        let line = format!("{} --endpoints {address} txn <script", program.display());
+        world.run(&mut world.command("sh", &["-c", &line]))
+    };
+    let values = txn("\nget a --consistency=s\n\n\n").ok();
+    assert!(values.contains("second"), "{values}");
+    for script in [
+        "\nget a --consistency=s\nput a lost\n\n\n",
+        "\nget a --consistency=s\n\nget a\n\n",
+        "mod(\"a\") > \"0\"\n\n\n\n",
+    ] {
+        txn(script).stderr_has("not supported for learner");
+    }
     for _ in 0..10 {
         etcdctl(&both, "put a third");
     }

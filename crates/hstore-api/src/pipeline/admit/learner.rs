@@ -21,8 +21,8 @@ pub(crate) fn check(node: &Node, method: &Method, headers: &HeaderMap) -> Result
     Ok(())
 }
 
-/// Applies [`ServedBy::Serving`] to a read that has turned out to be linearizable.
-pub(crate) fn check_read(node: &Node, needs_leader: bool) -> Result<(), Status> {
+/// Applies [`ServedBy::Serving`] to a request that has turned out not to be a serializable read.
+pub(crate) fn check_serving(node: &Node, needs_leader: bool) -> Result<(), Status> {
     check_active(node)?;
     check_current(node, || needs_leader)
 }

@@ -144,7 +144,7 @@ fn scanned_range(range: &RangeRequest) -> Option<KeyRange> {
     scans.then(|| from_wire(range.key.clone(), range.range_end.clone()))
 }
 
-fn operations(txn: &TxnRequest) -> impl Iterator<Item = &Op> {
+pub(super) fn operations(txn: &TxnRequest) -> impl Iterator<Item = &Op> {
     let both = txn.success.iter().chain(&txn.failure);
     both.filter_map(|op| op.request.as_ref())
 }

@@ -15,6 +15,7 @@ use hstore_node::{Consistency, Node, NodeError, ResponsePermit};
 use hstore_proto::convert::request;
 use hstore_proto::convert::response::{self, WrongReply};
 use hstore_proto::etcdserverpb::kv_server::Kv;
+use hstore_proto::etcdserverpb::request_op::Request as Op;
 use hstore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
@@ -52,12 +53,13 @@ impl KvService {
         &self,
         call: CallContext,
         txn: Txn,
+        consistency: Consistency,
         permit: Arc<ResponsePermit>,
     ) -> Result<(ResponseHeader, Reply), Status> {
         let mut audit = call.begin_read(|| ReadKeys::of_txn(&txn));
         let read = self
             .node
-            .read_txn(&call.principal, txn, call.deadline, &permit)
+            .read_txn(&call.principal, txn, consistency, call.deadline, &permit)
             .await;
         let (header, result) = read
             .map_err(node_error)
@@ -70,17 +72,21 @@ impl KvService {
         Ok((render::header(header), reply))
     }
 
+    /// Returns the consistency of a request, or an error if this node is a learner that cannot give it.
+    fn consistency(&self, call: &CallContext, serializable: bool) -> Result<Consistency, Status> {
+        if serializable {
+            return Ok(Consistency::Serializable);
+        }
+        learner::check_serving(&self.node, call.needs_leader)?;
+        Ok(Consistency::Linearizable)
+    }
+
     fn parse_range(
         &self,
         call: &CallContext,
         request: RangeRequest,
     ) -> Result<(Range, Consistency), Status> {
-        let consistency = if request.serializable {
-            Consistency::Serializable
-        } else {
-            learner::check_read(&self.node, call.needs_leader)?;
-            Consistency::Linearizable
-        };
+        let consistency = self.consistency(call, request.serializable)?;
         let range = request::range(request, &self.limits)
             .map_err(|error| status::refused_request(&error))?;
         Ok((range, consistency))
@@ -184,14 +190,23 @@ impl KvService {
         request: TxnRequest,
         permit: Option<Arc<ResponsePermit>>,
     ) -> Result<TxnResponse, Status> {
+        let consistency = self.consistency(&call, is_serializable(&request))?;
         let txn =
             request::txn(request, &self.limits).map_err(|error| status::refused_request(&error))?;
         let (header, reply) = match permit.filter(|_| txn.is_read_only()) {
-            Some(permit) => Box::pin(self.read_txn(call, txn, permit)).await?,
+            Some(permit) => Box::pin(self.read_txn(call, txn, consistency, permit)).await?,
             None => self.propose(call, Command::Txn(txn)).await?,
         };
         response::txn(header, reply).map_err(wrong_reply)
     }
+}
+
+/// Returns whether all operations are serializable reads. Unlike in etcd, a transaction that only
+/// compares stays linearizable, because its client has not asked for less.
+fn is_serializable(txn: &TxnRequest) -> bool {
+    let mut operations = metered::operations(txn).peekable();
+    operations.peek().is_some()
+        && operations.all(|op| matches!(op, Op::RequestRange(range) if range.serializable))
 }
 
 implement!(
