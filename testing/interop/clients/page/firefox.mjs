@@ -4,6 +4,10 @@ import { base64, click, DIALOG, shows } from "./keyboard.mjs";
 
 const { FIREFOX, TLS_NODE, TLS_PASSWORD } = process.env;
 
+/** Firefox logs an abort in the middle of a response, even if the page catches it. An uncaught one has another name. */
+const isCaughtAbort = ({ name, message }) =>
+  name === "Failed to read data from the ReadableStream" && message.includes("AbortError");
+
 export async function checkFirefox({ firefox, same, waitHealth, LAPTOP }) {
   // Debian's build has no patches for Playwright, so it is driven over WebDriver BiDi.
   // From version 1.65 on, Playwright needs a command that Firefox 153 lacks.
@@ -11,7 +15,7 @@ export async function checkFirefox({ firefox, same, waitHealth, LAPTOP }) {
   try {
     const page = await (await browser.newContext({ viewport: LAPTOP, ignoreHTTPSErrors: true })).newPage();
     const errors = [];
-    page.on("pageerror", (error) => errors.push(error.message));
+    page.on("pageerror", (error) => isCaughtAbort(error) || errors.push(error.message));
     await page.goto(`https://${TLS_NODE}/#keys/${base64("firefox/a")}`);
     await page.getByLabel("User", { exact: true }).fill("admin");
     await page.getByLabel("Password").fill(TLS_PASSWORD);
