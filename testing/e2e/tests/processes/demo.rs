@@ -7,12 +7,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use hstore_harness::process;
 use hstore_harness::world::{
-    OTHER_USER, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require, runtime,
-    server_binary, until, wait_for,
+    Host, OTHER_USER, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require,
+    runtime, server_binary, until, wait_for,
 };
 use rustix::process::kill_process;
 
@@ -32,8 +32,11 @@ fn create_tmp_dir(world: &World) -> PathBuf {
 impl Demo {
     /// Starts the demo and waits until its cluster is ready.
     fn start(world: &World) -> Demo {
+        Demo::spawn(world, world.command(server_binary(), "demo"))
+    }
+
+    fn spawn(world: &World, mut command: Command) -> Demo {
         let tmp_dir = create_tmp_dir(world);
-        let mut command = world.command(server_binary(), "demo");
         let mut process = world.spawn("demo", command.env("TMPDIR", &tmp_dir).process_group(0));
         let ready = poll("the demo cluster is ready", TIMEOUT * 2, || {
             assert!(!process.has_exited());
@@ -233,6 +236,35 @@ fn another_user_cannot_reach_a_node_through_the_demo() {
             assert_eq!(output.code == 0, is_served, "{output:?}");
         }
     }
+}
+
+#[test]
+fn demo_serves_and_stops_on_a_host_with_many_sockets() {
+    // Each connection stays in the kernel's table for a minute.
+    const CONNECT: &str = "
+import socket
+server = socket.create_server(('127.0.0.1', 0))
+for _ in range(10_000):
+    socket.create_connection(server.getsockname()).close()
+    server.accept()[0].close()
+";
+    require!(probe("curl --version").and(probe("python3 --version")));
+    let host = require!(Host::isolated());
+    let world = &host.world;
+    let mut demo = Demo::spawn(world, host.command(server_binary(), "demo"));
+    world
+        .run(&mut host.command("python3", &["-c", CONNECT]))
+        .ok();
+    let dashboard = demo.address();
+    let output = demo.process.output();
+    let (_, clients) = output.split_once("clients").unwrap();
+    let relay = clients.split_whitespace().next().unwrap();
+    for address in [relay, &dashboard].repeat(3) {
+        let curl = format!("-sf --max-time 30 --noproxy * http://{address}/cluster/config");
+        world.run(&mut host.command("curl", curl)).ok();
+    }
+    demo.process.signal(Signal::INT).unwrap();
+    assert_eq!(demo.process.await_exit(), 0);
 }
 
 #[test]
