@@ -1,6 +1,9 @@
 //! Calls to the C library that have no safe wrapper: glibc's allocator and name lookups, and the
 //! dispositions of signals. This is hstore's only unsafe code (ADR 0016).
 
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
 /// Makes threads that have not allocated yet share the existing arenas, so that each can reuse the
 /// memory that another has freed. It has no effect with a C library other than glibc.
 pub fn share_arenas() {
@@ -59,4 +62,11 @@ pub fn disposition(signal: i32) -> Disposition {
         libc::SIG_IGN => Disposition::Ignored,
         _ => Disposition::Handled,
     }
+}
+
+/// Makes the process of `command` keep this process's signal handlers until its `exec`. It would
+/// otherwise start through `posix_spawn`, which resets them first.
+pub fn keep_handlers_until_exec(command: &mut Command) {
+    // SAFETY: The closure does nothing. Its presence makes the standard library call `fork`.
+    unsafe { command.pre_exec(|| Ok(())) };
 }

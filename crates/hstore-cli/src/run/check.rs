@@ -5,10 +5,11 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use hstore_term::arguments::child_command;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::time::{sleep, timeout};
+
+use super::child::job_command;
 
 /// A service that is starting is checked this often, so that it is published promptly.
 const FIRST_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,7 +30,7 @@ struct Group {
 
 impl Group {
     fn new() -> io::Result<Group> {
-        let mut command = Command::from(child_command("/bin/sh"));
+        let mut command = job_command("/bin/sh");
         command.args(["-c", "read _; kill -s KILL 0"]);
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         let watchdog = command.process_group(0).spawn()?;
@@ -91,7 +92,7 @@ pub(super) async fn run(
     limit: Duration,
     output: Stdio,
 ) -> Result<(), String> {
-    let mut command = Command::from(child_command("/bin/sh"));
+    let mut command = job_command("/bin/sh");
     command.arg("-c").arg(script).env(env.0, env.1);
     command.stdin(Stdio::null()).stdout(output);
     let failed = |error| format!("cannot run /bin/sh: {error}");

@@ -183,6 +183,27 @@ fn ctrl_z_at_the_start_of_a_job_does_not_hang_it() {
 }
 
 #[test]
+fn ctrl_z_before_the_exec_of_a_job_does_not_hang_it() {
+    require!(probe("script --version"));
+    require!(probe("strace --version"));
+    let world = World::new();
+    let _node = world.start("n1", "");
+    world.file("job", b"echo running");
+    // strace leaves the terminal's session, and keeps each new process in the group of hstore-cli.
+    let args = format!(
+        "-DDD -f -o trace -e trace=setpgid -e inject=setpgid:delay_enter=2s {} lock l -- sh job",
+        cli_binary().display()
+    );
+    let (mut terminal, mut keyboard) = world.terminal_of("strace".as_ref(), &args);
+    wait_for("the job is about to leave the group", || {
+        fs::read_to_string(world.path("trace")).is_ok_and(|it| it.contains("setpgid("))
+    });
+    keyboard.write_all(b"\x1a").unwrap();
+    terminal.await_output("running");
+    assert_eq!(terminal.await_exit(), 0);
+}
+
+#[test]
 fn registration_returns_after_a_delete_and_an_outage_and_ends_with_the_command() {
     let world = World::new();
     let mut node = world.start("n1", "");

@@ -57,6 +57,15 @@ pub(super) struct Job<'a> {
     pub(super) runs_alone: bool,
 }
 
+/// Returns a command for a process that moves to another process group.
+pub(super) fn job_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = child_command(program);
+    // The process starts in this group. Without the handler of `Signals`, a Ctrl-Z would stop it
+    // before its `exec`, which this thread waits for.
+    hstore_malloc::keep_handlers_until_exec(&mut command);
+    command.into()
+}
+
 /// Runs `job` and passes `signals` on to it. Ends it early if `abort` completes.
 pub(super) async fn supervise(
     job: Job<'_>,
@@ -71,8 +80,7 @@ pub(super) async fn supervise(
     };
     let mut group = Group::spawn(program, arguments, &job)?;
     let terminal = Terminal::share(group.id, job.input.is_none());
-    // The watchdog starts in this process's group. If that still had the terminal, a Ctrl-Z meant
-    // for the command could stop the watchdog before its `exec`, which this thread waits for.
+    // The command is running, so it gets the terminal first.
     group.start_watchdog();
     if let Some((mut pipe, input)) = group.child.stdin.take().zip(job.input) {
         // The command need not read it.
@@ -132,7 +140,7 @@ struct Group {
 impl Group {
     fn spawn(program: &OsStr, arguments: &[OsString], job: &Job<'_>) -> Result<Group, Failure> {
         let mut descendants = Descendants::new(job.runs_alone);
-        let mut command = Command::from(child_command(program));
+        let mut command = job_command(program);
         command.env(&descendants.variable, "1");
         command.args(arguments).envs(job.env.clone());
         if job.input.is_some() {
@@ -157,7 +165,7 @@ impl Group {
     fn start_watchdog(&mut self) {
         let id = self.id.as_raw_pid().cast_unsigned();
         let script = format!("read _; {}", kill_script(id, &self.descendants.variable));
-        let watchdog = Command::from(child_command("/bin/sh"))
+        let watchdog = job_command("/bin/sh")
             .args(["-c", &script])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
