@@ -1,13 +1,30 @@
 //! Keeps the host's other users out. A node takes whatever the demo forwards for its owner's request.
 
+use std::io;
+use std::os::fd::AsFd as _;
+
 use hstore_term::platform::socket_owner;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-/// Returns whether `stream` was opened by the user who runs the demo, or by root.
+/// Returns whether `stream` is still open, and was opened by the user who runs the demo or by root.
+///
+/// The lookup is slow on a host with many sockets, so it must not delay the relayed heartbeats. It is
+/// slowest for a closed connection, and a queue of those would make every new one time out too.
 pub(crate) fn is_owners(stream: &TcpStream) -> bool {
     let find = || socket_owner(stream.peer_addr()?, stream.local_addr()?);
-    // The lookup is slow on a host with many sockets. If it delayed the relayed heartbeats, the nodes
-    // would open connections faster than they can be checked.
-    block_in_place(find).is_ok_and(|owner| !owner.is_another_user())
+    block_in_place(|| {
+        matches!(Handle::current().block_on(is_closed(stream)), Ok(false))
+            && find().is_ok_and(|owner| !owner.is_another_user())
+    })
+}
+
+async fn is_closed(stream: &TcpStream) -> io::Result<bool> {
+    // tokio assumes that an accepted stream is ready, but asks the kernel about a copy.
+    let copy = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+    // A new connection is writable, so this does not wait for the client.
+    let ready = copy.ready(Interest::READABLE | Interest::WRITABLE).await?;
+    Ok(ready.is_read_closed())
 }

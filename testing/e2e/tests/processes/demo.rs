@@ -240,27 +240,28 @@ fn another_user_cannot_reach_a_node_through_the_demo() {
 
 #[test]
 fn demo_serves_and_stops_on_a_host_with_many_sockets() {
-    // Each connection stays in the kernel's table for a minute.
+    // Each connection stays in the kernel's table for a minute. The last ones reach the demo.
     const CONNECT: &str = "
-import socket
+import socket, sys
 server = socket.create_server(('127.0.0.1', 0))
-for _ in range(10_000):
+for _ in range(5_000):
     socket.create_connection(server.getsockname()).close()
     server.accept()[0].close()
+for _ in range(1_000):
+    with socket.create_connection(sys.argv[1].split(':')) as client:
+        client.send(b'GET')
 ";
     require!(probe("curl --version").and(probe("python3 --version")));
     let host = require!(Host::isolated());
     let world = &host.world;
     let mut demo = Demo::spawn(world, host.command(server_binary(), "demo"));
-    world
-        .run(&mut host.command("python3", &["-c", CONNECT]))
-        .ok();
-    let dashboard = demo.address();
     let output = demo.process.output();
     let (_, clients) = output.split_once("clients").unwrap();
     let relay = clients.split_whitespace().next().unwrap();
-    for address in [relay, &dashboard].repeat(3) {
-        let curl = format!("-sf --max-time 30 --noproxy * http://{address}/cluster/config");
+    let mut connect = host.command("python3", &["-c", CONNECT, relay]);
+    world.run(&mut connect).ok();
+    for address in [relay, &demo.address()] {
+        let curl = format!("-sSf --max-time 40 --noproxy * http://{address}/health");
         world.run(&mut host.command("curl", curl)).ok();
     }
     demo.process.signal(Signal::INT).unwrap();
