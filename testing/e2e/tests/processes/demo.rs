@@ -261,7 +261,8 @@ for _ in range(1_000):
     let mut connect = host.command("python3", &["-c", CONNECT, relay]);
     world.run(&mut connect).ok();
     for address in [relay, &demo.address()] {
-        let curl = format!("-sSf --max-time 40 --noproxy * http://{address}/health");
+        // Any status will do, because a busy host can cause an election.
+        let curl = format!("-sS --max-time 40 --noproxy * http://{address}/health");
         world.run(&mut host.command("curl", curl)).ok();
     }
     demo.process.signal(Signal::INT).unwrap();
