@@ -11,8 +11,8 @@ use tokio::task::block_in_place;
 
 /// Returns whether `stream` is still open, and was opened by the user who runs the demo or by root.
 ///
-/// The lookup is slow on a host with many sockets, so it must not delay the relayed heartbeats. It is
-/// slowest for a closed connection, and a queue of those would make every new one time out too.
+/// The lookup is slow on a host with many sockets, so it must not block the runtime. It is slowest
+/// for closed connections, which are skipped so that they cannot fill the accept queue.
 pub(crate) fn is_owners(stream: &TcpStream) -> bool {
     let find = || socket_owner(stream.peer_addr()?, stream.local_addr()?);
     block_in_place(|| {
@@ -22,7 +22,7 @@ pub(crate) fn is_owners(stream: &TcpStream) -> bool {
 }
 
 async fn is_closed(stream: &TcpStream) -> io::Result<bool> {
-    // tokio assumes that an accepted stream is ready, but asks the kernel about a copy.
+    // tokio assumes that an accepted stream is ready. A duplicate reports the actual readiness.
     let copy = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
     // A new connection is writable, so this does not wait for the client.
     let ready = copy.ready(Interest::READABLE | Interest::WRITABLE).await?;
