@@ -39,9 +39,6 @@ pub(crate) struct Options {
     /// How often to repeat the sequence of faults. A round takes about a minute.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=20))]
     rounds: u32,
-    /// Only kill the leader once, and leave out the replica, kubeadm and the takeover.
-    #[arg(long, conflicts_with = "rounds")]
-    short: bool,
     /// The server to test [default: a debug build of this tree].
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
@@ -70,7 +67,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let faults = interrupt::cancel_on_signal(async {
         let fleet = Fleet::start(&config).await?;
         let mut result = test(&fleet, &program, &logs, options).await;
-        if result.is_ok() && !options.short {
+        if result.is_ok() {
             result = replica::test(&fleet, &config, &program, &logs).await;
         }
         fleet.save_logs(&logs).await?;
@@ -78,9 +75,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     });
     // Both parts spend most of their time waiting.
     std::thread::scope(|scope| {
-        if options.short {
-            return hstore_harness::runtime()?.block_on(faults);
-        }
         let child = scope.spawn(|| kubeadm::run_in_namespace(&config.server));
         hstore_harness::runtime()?.block_on(faults)?;
         child.join().expect("the kubeadm test can run here")
@@ -99,9 +93,6 @@ async fn test(fleet: &Fleet, program: &Path, logs: &Path, options: &Options) -> 
     let workloads = RESOURCES.map(Workload::new);
     let faults = async {
         check_progress(&workloads, "no fault").await?;
-        if options.short {
-            return kill_leader(fleet, &workloads).await;
-        }
         for _ in 0..options.rounds {
             inject_faults(fleet, &workloads).await?;
         }
