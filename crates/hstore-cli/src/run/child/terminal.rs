@@ -30,12 +30,15 @@ impl Terminal {
     }
 
     /// Resumes the group whenever the terminal has stopped it. Never returns; cancel safe.
+    ///
+    /// That includes SIGSTOP while the group has the terminal, because programs such as `top`
+    /// answer Ctrl-Z with that signal. No key would reach this process then.
     pub(super) async fn resume_stopped(&self) {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         while self.device.is_some() {
             tokio::time::sleep(POLL).await;
             if let Ok(Some(status)) = waitid(WaitId::Pid(self.group), options)
-                && status.stopping_signal() != Some(Signal::STOP.as_raw())
+                && (status.stopping_signal() != Some(Signal::STOP.as_raw()) || self.is_lent())
             {
                 self.lend();
             }
