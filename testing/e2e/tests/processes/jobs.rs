@@ -163,6 +163,20 @@ fn job_uses_the_terminal_and_returns_it_to_the_shell() {
 }
 
 #[test]
+fn job_that_answers_ctrl_z_with_sigstop_continues() {
+    require!(probe("script --version"));
+    let world = World::new();
+    let _node = world.start("n1", "");
+    let job = "trap 'kill -STOP $$; echo resumed; exit 0' TSTP; echo asking; read _";
+    world.file("job", job.as_bytes());
+    let (mut terminal, mut keyboard) = world.terminal("lock l -- sh job");
+    terminal.await_output("asking");
+    keyboard.write_all(b"\x1a").unwrap();
+    terminal.await_output("resumed");
+    assert_eq!(terminal.await_exit(), 0);
+}
+
+#[test]
 fn ctrl_z_at_the_start_of_a_job_does_not_hang_it() {
     require!(probe("script --version"));
     require!(probe("strace --version"));
