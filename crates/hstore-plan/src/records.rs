@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - The encoding is canonical, so equal stores produce identical exports, apart from their TTLs.
-//! - [`read`] is the inverse of [`write`] for arbitrary bytes, and refuses the fields of other programs.
+//! - [`read`] is the inverse of [`write()`] for arbitrary bytes, and refuses the fields of other programs.
 
 use std::borrow::Cow;
 use std::fmt;
