@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 
 use hstore_harness::process;
 use hstore_harness::world::{
-    Host, OTHER_USER, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require,
-    runtime, server_binary, until, wait_for,
+    Host, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require, runtime,
+    server_binary, until, wait_for,
 };
 use rustix::process::kill_process;
 
@@ -224,7 +224,10 @@ fn dashboard_injects_and_heals_faults_and_survives_node_failure() {
 }
 
 #[test]
+#[cfg(all(target_os = "linux", not(hstore_portable)))]
 fn another_user_cannot_reach_a_node_through_the_demo() {
+    use hstore_harness::world::OTHER_USER;
+
     require!(probe(&format!("setpriv {OTHER_USER} curl --version")));
     let world = World::new();
     let demo = Demo::start(&world);
