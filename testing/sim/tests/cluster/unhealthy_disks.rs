@@ -206,6 +206,24 @@ fn unhealthy_node_does_not_succeed_a_leader_that_stops_exits_or_freezes() {
 }
 
 #[test]
+fn leader_that_stepped_down_during_a_stall_campaigns_when_the_stall_ends() {
+    run(1, async |world| {
+        let nodes = cluster(&world, 2).await;
+        // The entry stays on the leader, so the other voter cannot win an election.
+        world.net.cut(&world.address(0), &[&world.address(1)]);
+        assert!(!serves(&nodes[0], PROMPT).await);
+        world.disk_latency(0).stall();
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(world.leader(), None);
+        world.net.heal();
+        sleep(HANDOVER_MAX).await;
+        world.disk_latency(0).resume();
+        sleep(2 * HANDOVER_MAX).await;
+        assert_eq!(world.leader(), Some(0));
+    });
+}
+
+#[test]
 fn transfer_avoids_a_disk_that_hung_while_idle() {
     run(1, async |world| {
         let nodes = cluster(&world, 3).await;
