@@ -152,7 +152,10 @@ impl DemoCluster {
                 report(&format!("{current} of {} nodes are voters", self.size()));
             }
             let all = voters == usize::from(self.size());
-            if current >= voters && view.has_leader() && (!all || view.is_healthy()) {
+            if current >= voters
+                && view.has_leader()
+                && (!all || view.is_healthy() && self.has_final_voters().await)
+            {
                 return Ok(());
             }
             for (process, number) in self.processes.iter().zip(1..) {
@@ -178,6 +181,16 @@ impl DemoCluster {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether the nodes that joined last have left the joint configuration. They already
+    /// report as voters in it, but the loss of one of two earlier voters would end the quorum.
+    async fn has_final_voters(&self) -> bool {
+        let newest = self.clients.iter().rev().take(JOIN_BATCH);
+        let descriptions = join_all(newest.map(AdminClient::describe)).await;
+        descriptions
+            .iter()
+            .all(|it| it.as_ref().is_ok_and(|it| !it.joint))
     }
 
     pub(super) fn size(&self) -> u8 {
