@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use hstore_harness::process;
 use hstore_harness::world::{
-    Host, Process, Signal, TIMEOUT, World, assert_contains, poll, probe, require, runtime,
+    Host, Process, STRACE, Signal, TIMEOUT, World, assert_contains, poll, probe, require, runtime,
     server_binary, until, wait_for,
 };
 use rustix::process::kill_process;
@@ -221,6 +221,24 @@ fn dashboard_injects_and_heals_faults_and_survives_node_failure() {
     });
     assert!(passed, "{:#}", demo.state());
     assert_eq!(demo.state()["writes"]["lost"], 0);
+}
+
+#[test]
+fn demo_survives_the_loss_of_its_leader_as_soon_as_it_is_ready() {
+    require!(probe(STRACE));
+    let world = World::new();
+    // Slow syncs prolong the last promotion.
+    let slow = "-D -f --seccomp-bpf -o /dev/null -etrace=fdatasync \
+                -einject=fdatasync:delay_enter=150ms";
+    let mut command = world.command("strace", slow);
+    command.arg(server_binary()).arg("demo");
+    let demo = Demo::spawn(&world, command);
+    let leader = demo.await_state("a leader", |state| state["leader"].as_u64());
+    let kill = format!("{{\"action\":\"kill\",\"node\":{leader}}}");
+    assert_eq!(demo.act(&kill).status(), 200);
+    demo.await_state("a new leader", |state| {
+        (state["leader"].as_u64()? != leader).then_some(())
+    });
 }
 
 #[test]
