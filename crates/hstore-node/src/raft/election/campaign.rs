@@ -22,9 +22,6 @@ use crate::runtime::Tasks;
 /// followers' leases without starting an election by itself.
 const NO_SUCCESSOR: u64 = 0;
 
-/// A leader steps down by voting for this ID, which no node has.
-const NO_CANDIDATE: u64 = u64::MAX;
-
 /// The campaigns that a node which avoids leadership leaves to the others. It then campaigns too,
 /// because it may be the only one that can win.
 const SKIPPED_CAMPAIGNS_MAX: u32 = 8;
@@ -57,8 +54,7 @@ impl Election {
                     timeout = election;
                 }
                 due = now + timeout + jitter();
-                let is_election = !vote.committed && vote.leader_id.node_id != NO_CANDIDATE;
-                election_end = is_election.then_some(due);
+                election_end = (!vote.committed).then_some(due);
                 self.contact.lock().transferred_at = None;
                 if !vote.committed {
                     timeout = self.timing.back_off(timeout);
@@ -136,7 +132,7 @@ impl Election {
     /// openraft has no call for this, so the leader grants its vote to a candidate that does not
     /// exist. That vote outranks all others of this term and none of the next.
     pub(crate) async fn step_down(&self) {
-        let vote = Vote::new(self.replica.term().0, NO_CANDIDATE);
+        let vote = Vote::new(self.replica.term().0, u64::MAX);
         let request = VoteRequest::new(vote, self.replica.last_log());
         let _stopped = self.vote_despite_lease(request).await;
     }

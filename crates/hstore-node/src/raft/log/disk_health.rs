@@ -266,15 +266,13 @@ impl DiskHealth {
                 });
             }
         }
-        if state.calm == Some(RECOVERED) {
-            state.problem = None;
-        }
+        let has_recovered = state.calm == Some(RECOVERED) && state.problem.take().is_some();
         state.shortage = describe_shortage(self.admission.refused(), self.is_short.load(Relaxed));
         self.is_unhealthy
             .store(state.any_problem().is_some(), Relaxed);
-        state.problem.is_some()
-            && state.longest_pending() == 0
-            && state.calm == Some(RECOVERED - SLOW - 1)
+        let is_recovering = state.problem.is_some() && state.calm == Some(RECOVERED - SLOW - 1);
+        // Until a second sync, `sync_samples` would report the slow one, and delay elections.
+        (is_recovering || has_recovered) && state.longest_pending() == 0
     }
 
     /// Decides after a sample whether requests stop waiting for the disk.
