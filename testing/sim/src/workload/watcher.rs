@@ -341,8 +341,6 @@ impl Watcher {
             if watch.state == State::Active && watch.cancel_at < now {
                 self.clients.recorder().cancel_stream(watch.id);
                 stream.cancel(nth);
-            } else if watch.state == State::Pending && watch.cancel_at < now {
-                watch.state = State::Closed;
             }
         }
         stream.request_progress();
