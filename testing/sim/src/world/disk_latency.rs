@@ -122,6 +122,11 @@ impl DiskLatency {
             .send_modify(|current| current.stalled_executor = Some(name));
     }
 
+    /// Returns whether a stall is active.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.conditions.borrow().stalls > 0
+    }
+
     /// Ends one stall.
     pub fn resume(&self) {
         self.conditions

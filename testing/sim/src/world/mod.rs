@@ -561,11 +561,13 @@ impl World {
         let _resumed = paused.wait_for(|count| *count == 0).await;
     }
 
-    /// Returns whether the host is down or paused, or a network fault may keep it from its peers.
+    /// Returns whether the host is down or paused, or a fault may keep it from its peers. A node
+    /// whose disk hangs refuses the leader's heartbeats.
     pub(crate) fn may_be_unreachable(&self, index: usize) -> bool {
+        let is_stalled = self.disk_latency(index).is_stalled();
         let state = self.state();
         let host = &state.hosts[index];
-        host.node.is_none() || *host.paused.borrow() > 0 || self.net.has_faults()
+        host.node.is_none() || *host.paused.borrow() > 0 || is_stalled || self.net.has_faults()
     }
 
     /// Waits until the process of the given generation has ended.
